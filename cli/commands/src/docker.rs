@@ -9,11 +9,9 @@ mod rotate;
 mod survivors;
 
 use anyhow::{Context as _, bail};
-use polyfs_args::data_options::DataOptions;
-use polyfs_args::docker_options::{Agent, DockerCommand};
-use polyfs_args::extra_commands::ExtraDockerCommand;
-use polyfs_args::security_options::CredentialOptions;
 use polyfs_cli_support::output;
+use polyfs_command_line::docker_options::{Agent, DockerCommand};
+use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_docker::{agent, plugin, uninstall};
 use polyfs_schema::host::{HostReply, HostRequest};
@@ -23,13 +21,9 @@ use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::{ClusterAccess, block_on};
 
-pub(crate) fn run(
-    command: DockerCommand,
-    credentials: &CredentialOptions,
-    data: DataOptions,
-) -> anyhow::Result<()> {
+pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> anyhow::Result<()> {
     match command {
-        DockerCommand::Agent(options) => agent::run(&config(data, options, credentials)),
+        DockerCommand::Agent(options) => agent::run(&config(options, credentials)),
         DockerCommand::Plugin => plugin::run(),
         DockerCommand::Uninstall(engine) => match uninstall(&engine.docker_socket)? {
             Some(dir) => output::print(&format!("removed the plugin; its data remains in {dir}")),
@@ -56,13 +50,8 @@ pub(crate) fn run(
             ))
         }
         DockerCommand::Report => block_on(report(&local_host()?)),
-    }
-}
-
-pub(crate) fn run_extra(command: &ExtraDockerCommand) -> anyhow::Result<()> {
-    match command {
-        ExtraDockerCommand::RotateSecret(options) => block_on(rotate::run(&local_host()?, options)),
-        ExtraDockerCommand::Refill(options) => {
+        DockerCommand::RotateSecret(options) => block_on(rotate::run(&local_host()?, &options)),
+        DockerCommand::Refill(options) => {
             let volume = &options.volume;
             let snapshot = polyfs_docker::refill(&local_host()?, volume, options.keep)?;
             output::print(&match snapshot {
@@ -72,8 +61,7 @@ pub(crate) fn run_extra(command: &ExtraDockerCommand) -> anyhow::Result<()> {
                 None => format!("containers can now start on volume {volume} as it is"),
             })
         }
-        ExtraDockerCommand::ApplyOptions => block_on(options::run(&local_host()?)),
-        _ => unreachable!("every command has an arm"),
+        DockerCommand::ApplyOptions => block_on(options::run(&local_host()?)),
     }
 }
 
@@ -96,23 +84,25 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     match polyfs_access::hosts::request(&access, HostRequest::Report(reporter, report)).await {
         Some(HostReply::TooLarge) => bail!("the report is too large for the master to keep"),
         Some(_) => Ok(()),
-        None if level.is_some_and(|level| level < Level::INTEGRITY) => Ok(()),
+        None if level.is_some_and(|level| level < Level::HOST_REPORTS) => Ok(()),
         None => bail!("cannot reach the master"),
     }
 }
 
-fn config(data: DataOptions, options: Agent, credentials: &CredentialOptions) -> agent::Config {
+fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
     let mut config = agent::Config::default();
     config.socket = options.engine.docker_socket;
     config.host_path = options.host_dir;
     config.secret_file = credentials.secret_file.clone();
-    config.disks = data.listed;
+    config.disks = options.storage.disks.directories();
     config.waypoints = options.waypoint;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
     config.node_flags.extend(crate::memory::node_flag());
     config.node_flags.extend(crate::tags::node_flag());
     config.node_flags.extend(
-        data.database
+        options
+            .storage
+            .database_dir
             .as_deref()
             .map(crate::data_disk::database_flag),
     );

@@ -16,7 +16,8 @@ const COALESCE_WINDOW: Duration = Duration::from_secs(60);
 /// Appends an event to the ring, which is keyed by sequence number.
 pub(super) fn record(ring: &mut BTreeMap<u64, Event>, level: Level, event: Event) {
     let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
-    let is_misdated = |old: &Event| level >= Level::OPERATIONS && old.at.is_far_after(event.at);
+    let is_misdated =
+        |old: &Event| level >= Level::CLOCK_CORRECTION && old.at.is_far_after(event.at);
     let latest = ring.values_mut().rev().take_while(|old| !is_misdated(old));
     let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + COALESCE_WINDOW);
     if let Some(like) = recent.find(|old| old.topic == event.topic && old.why == event.why) {
@@ -44,7 +45,7 @@ mod tests {
             why: "so".into(),
             more: 0,
         };
-        let (mut ring, level) = (BTreeMap::new(), Level::OPERATIONS);
+        let (mut ring, level) = (BTreeMap::new(), Level::CLOCK_CORRECTION);
         // An event from a wrong clock absorbs none.
         record(&mut ring, level, event(9000, Topic::Move));
         (0..90).for_each(|second| record(&mut ring, level, event(second, Topic::Move)));

@@ -106,7 +106,7 @@ fn execute(
         // A late duplicate of a write must not undo later writes (P6).
         CommandBody::Data(op) => once(state, command, |state| {
             // A recovery compares this time with those of the files (P15).
-            if record::level(state)? >= Level::INTEGRITY {
+            if record::level(state)? >= Level::DATA_CLOCKS {
                 clock::stamp(state, command.time)?;
             }
             data::apply(state, command.time, op, payload)

@@ -169,7 +169,7 @@ impl<'a> Footprint<'a> {
             },
             DeferredOp::AcquireAhead { dirs, .. } => Self {
                 needs_space: true,
-                level: Level::INTEGRITY,
+                level: Level::LEASES_AHEAD,
                 ..Self::reading(dirs.clone(), Access::Write)
             },
             DeferredOp::Release { leases } => {
@@ -296,7 +296,7 @@ impl MetaOp {
             // An inode without links is never cached, so freeing it recalls nothing.
             Self::NotOpen { inos } => Footprint::reading(inos.clone(), Access::Read),
             Self::NotOpenIn { inos, .. } => {
-                Footprint { level: Level::INTEGRITY, ..Footprint::reading(inos.clone(), Access::Read) }
+                Footprint { level: Level::VOLUME_ORPHANS, ..Footprint::reading(inos.clone(), Access::Read) }
             }
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
@@ -317,9 +317,9 @@ impl MetaOp {
             Self::Feed(_) => Footprint { level: Level::SNAPSHOTS, ..Footprint::new(None, Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::RecoverTail { ino, .. } => {
-                Footprint { access: Access::Cluster, level: Level::INTEGRITY, ..Footprint::changing(*ino) }
+                Footprint { access: Access::Cluster, level: Level::OPEN_TAILS, ..Footprint::changing(*ino) }
             }
-            Self::EndSessions(_) => Footprint { level: Level::OPERATIONS, ..Footprint::new(None, Access::Cluster) },
+            Self::EndSessions(_) => Footprint { level: Level::LAZY_SESSION_ENDS, ..Footprint::new(None, Access::Cluster) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }
     }
@@ -328,13 +328,12 @@ impl MetaOp {
 const fn level_of(change: &ContentOp) -> Level {
     if matches!(change, ContentOp::Unshare { .. }) {
         Level::SNAPSHOTS
-    } else if matches!(
-        change,
-        ContentOp::TailCleared { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. }
-    ) {
-        Level::INTEGRITY
+    } else if matches!(change, ContentOp::TailCleared { .. }) {
+        Level::TAIL_CLEARS
+    } else if matches!(change, ContentOp::OpenTail | ContentOp::CloseTail { .. }) {
+        Level::OPEN_TAILS
     } else if matches!(change, ContentOp::AllocateRanges { .. }) {
-        Level::OPERATIONS
+        Level::SCATTERED_WRITES
     } else {
         Level::FIRST
     }

@@ -92,7 +92,7 @@ impl HostProblem {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::ShadowedVolume(_) | Self::StaleSecret => Level::INTEGRITY,
+            Self::ShadowedVolume(_) | Self::StaleSecret => Level::HOST_REPORTS,
             Self::StrandedFiles(_) | Self::UnappliedOption(_) | Self::ServiceVolume { .. } => {
                 Level::AGENT_PROBLEMS
             }

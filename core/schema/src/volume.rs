@@ -345,27 +345,37 @@ impl VolumeRequest {
         }
         if matches!(
             self,
-            Self::ReportSpace(_)
-                | Self::Clone(CloneEntry::Succeed { .. })
-                | Self::ReportWrites(_)
-                | Self::Space
-                | Self::SnapshotSpace(_)
-                | Self::Propose(VolumeEntry::Change {
-                    change: VolumeChange::SnapshotLimit(_),
-                    ..
-                })
-        ) || self.turns_on(Setting::SnapshotDir)
-            || self.is_for_claims()
-            || self.needs_pools()
-        {
-            return Level::OPERATIONS;
+            Self::ReportSpace(_) | Self::Space | Self::SnapshotSpace(_)
+        ) {
+            return Level::USED_SPACE;
+        }
+        if matches!(
+            self,
+            Self::Propose(VolumeEntry::Change {
+                change: VolumeChange::SnapshotLimit(_),
+                ..
+            })
+        ) {
+            return Level::SNAPSHOT_LIMITS;
+        }
+        if matches!(self, Self::Clone(CloneEntry::Succeed { .. })) {
+            return Level::VOLUME_COPIES;
+        }
+        if self.turns_on(Setting::SnapshotDir) {
+            return Level::SNAPSHOT_DIR;
+        }
+        if self.is_for_claims() {
+            return Level::CLAIMS;
+        }
+        if self.needs_pools() || matches!(self, Self::ReportWrites(_)) {
+            return Level::POOLS;
         }
         // An earlier master would store this setting without enforcing it.
-        if self.turns_on(Setting::Exclusive) {
-            return Level::INTEGRITY;
+        if self.turns_on(Setting::Exclusive) || matches!(self, Self::Writers) {
+            return Level::EXCLUSIVE_VOLUMES;
         }
-        if matches!(self, Self::Writers | Self::Backups(_)) {
-            return Level::INTEGRITY;
+        if matches!(self, Self::Backups(_)) {
+            return Level::BACKUP_STATUS;
         }
         if matches!(
             self,

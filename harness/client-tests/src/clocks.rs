@@ -61,7 +61,7 @@ fn assert_present(cluster: &mut Cluster, ino: Ino, case: &str) {
 fn new_files_return_to_real_time() {
     for offsets in AHEAD.into_iter().chain(BEHIND) {
         for is_deferred in [false, true] {
-            let cluster = &mut cluster(Level::OPERATIONS, is_deferred);
+            let cluster = &mut cluster(Level::CLOCK_CORRECTION, is_deferred);
             set_clocks(cluster, offsets);
             for number in 0..8 {
                 create(cluster, &format!("wrong{number}"));
@@ -86,7 +86,7 @@ fn a_changed_file_returns_to_real_time() {
             ("chmod", 9000),
         ] {
             let (cluster, case) = (
-                &mut cluster(Level::OPERATIONS, false),
+                &mut cluster(Level::CLOCK_CORRECTION, false),
                 format!("{offsets:?} {change}"),
             );
             set_clocks(cluster, offsets);
@@ -126,7 +126,7 @@ fn a_changed_file_returns_to_real_time() {
 
 #[test]
 fn a_file_that_is_never_clean_returns_to_real_time() {
-    let cluster = &mut cluster(Level::OPERATIONS, false);
+    let cluster = &mut cluster(Level::CLOCK_CORRECTION, false);
     let file @ (ino, handle) = create(cluster, "log");
     for offset in [YEAR, 0] {
         cluster.faults.clock_offsets = (0, offset);
@@ -148,7 +148,7 @@ fn one_late_clock_or_a_small_step_sets_no_time_back() {
         ((0, -YEAR), None),
         ((-50, -50), None),
     ] {
-        let cluster = &mut cluster(Level::OPERATIONS, false);
+        let cluster = &mut cluster(Level::CLOCK_CORRECTION, false);
         cluster.rights = rights;
         let file = create(cluster, "file");
         let first = stat(cluster, 1, file.0).mtime;
@@ -169,14 +169,14 @@ fn one_late_clock_or_a_small_step_sets_no_time_back() {
 
 #[test]
 fn a_cluster_with_the_fault_recovers_when_it_reaches_level_9() {
-    let cluster = &mut cluster(Level::INTEGRITY, false);
+    let cluster = &mut cluster(Level(8), false);
     for (name, offset) in [("wrong", YEAR), ("stuck", 0)] {
         set_clocks(cluster, (offset, 0));
         let (ino, _) = create(cluster, name);
         assert!(stat(cluster, 0, ino).mtime.is_far_after(cluster.now.wall));
     }
     for state in cluster.states(Space::Meta) {
-        polyfs_region::raise_level(state, Level::OPERATIONS).unwrap();
+        polyfs_region::raise_level(state, Level::CLOCK_CORRECTION).unwrap();
     }
     let (ino, _) = create(cluster, "right");
     assert_present(cluster, ino, "after the upgrade");

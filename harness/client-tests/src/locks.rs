@@ -110,7 +110,7 @@ fn slowest_wake(
 fn a_waiter_wakes_within_three_round_trips() {
     for waiter in [PROGRAMS[1], PROGRAMS[2]] {
         for calls in [1, 8] {
-            let (mut cluster, ino) = shared_file(Level::INTEGRITY);
+            let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
             let slowest = slowest_wake(&mut cluster, ino, [PROGRAMS[0], waiter], calls);
             assert!(slowest <= 3, "{waiter:?} after {calls} calls: {slowest} ms");
         }
@@ -119,14 +119,14 @@ fn a_waiter_wakes_within_three_round_trips() {
 
 #[test]
 fn a_waiter_polls_if_notices_are_lost_or_the_level_has_none() {
-    for level in [Level::ERASURE, Level::INTEGRITY] {
+    for level in [Level::ERASURE, Level::LOCK_NOTICES] {
         let (mut cluster, ino) = shared_file(level);
         cluster.faults.lost_recalls = Some(RecallKind::LockFreed);
         let slowest = slowest_wake(&mut cluster, ino, [PROGRAMS[0], PROGRAMS[1]], 1);
         assert!((4..=510).contains(&slowest), "{slowest} ms");
         assert_eq!(
             cluster.trace.recalls.contains(&RecallKind::LockFreed),
-            level == Level::INTEGRITY
+            level == Level::LOCK_NOTICES
         );
     }
 }
@@ -134,7 +134,7 @@ fn a_waiter_polls_if_notices_are_lost_or_the_level_has_none() {
 /// Each early wake-up must replace the waiter's timer.
 #[test]
 fn a_waiter_that_keeps_losing_polls_no_faster() {
-    let (mut cluster, ino) = shared_file(Level::INTEGRITY);
+    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
     let [one, waiter, two] = PROGRAMS;
     lock(&mut cluster, ino, one, LockKind::Exclusive);
     let waiting = start_lock(&mut cluster, ino, waiter, LockKind::Exclusive);
@@ -164,7 +164,7 @@ fn a_waiter_that_keeps_losing_polls_no_faster() {
 
 /// The entries and recalls of 40 turns, in which the mounts alternate and each make `calls` lock calls and an unlock.
 fn cost_of_turns(calls: usize) -> (usize, usize) {
-    let (mut cluster, ino) = shared_file(Level::INTEGRITY);
+    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
     for turn in 0..60 {
         if turn == 20 {
             cluster.trace.clear();

@@ -16,7 +16,7 @@ pub async fn request<R: Runtime>(
 ) -> Option<HostReply> {
     let level = access.links().gate().level()?;
     // An earlier node could not decode the request.
-    if level < Level::INTEGRITY {
+    if level < Level::HOST_REPORTS {
         return None;
     }
     if let HostRequest::Report(_, report) = &mut request {

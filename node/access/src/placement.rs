@@ -12,7 +12,7 @@ use crate::Access;
 
 /// `level` is the cluster's; below 9 the result is empty. `None` if the master does not respond in time.
 pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<PlacementStatus> {
-    if level < Level::OPERATIONS {
+    if level < Level::POOLS {
         return Some(PlacementStatus::default());
     }
     match access
@@ -38,7 +38,7 @@ pub struct Outage {
 /// The volume's outage, if the master reports one.
 pub async fn outage<R: Runtime>(access: &Access<R>, volume: VolumeId) -> Option<Outage> {
     volume.pool()?;
-    let found = status(access, Level::OPERATIONS)
+    let found = status(access, Level::POOLS)
         .await?
         .volumes
         .remove(&volume)?;

@@ -112,7 +112,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
         self.progress.lock().pass = None;
         match self.find_or_create(region) {
             Ok((staged, is_new)) => {
-                tracing::debug!(?staged, is_new, "receiving a difference");
+                polyfs_log::debug!(?staged, is_new, "receiving a difference");
                 self.progress.lock().pass = Some(Pass { id, leader, staged });
                 let is_empty = is_new && staged.base.is_none();
                 CatchUpResponse::Begun { is_empty }
@@ -174,7 +174,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
                 remnant.is_stamped,
             ));
         };
-        let is_stamped = self.state.read(polyfs_region::level).ok()? >= Level::OPERATIONS;
+        let is_stamped = self.state.read(polyfs_region::level).ok()? >= Level::CATCH_UP;
         let holding = match own.places == places {
             true => self.state.holding(),
             false => self.state.holding().cut_to(places),

@@ -78,7 +78,7 @@ impl<'a, R: Runtime> Repairer<'a, R> {
         let record = self.state.record();
         let mut peers = self.state.voters();
         peers.retain(|it| *it != record.replica);
-        if peers.is_empty() || self.links.gate().level() < Some(Level::OPERATIONS) {
+        if peers.is_empty() || self.links.gate().level() < Some(Level::PAGE_REPAIR) {
             return false;
         }
         for _ in 0..ROUNDS {

@@ -36,7 +36,7 @@ pub(crate) async fn run<R: Runtime>(
         if !std::mem::take(&mut has_more) {
             context.runtime().rest(CHECK_INTERVAL).await;
         }
-        if context.links().gate().level() < Some(Level::OPERATIONS) {
+        if context.links().gate().level() < Some(Level::USED_SPACE) {
             continue;
         }
         let (report, is_partial) = changes(&groups, &delivered);

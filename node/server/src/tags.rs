@@ -26,7 +26,7 @@ pub(crate) async fn report<R: Runtime>(
     let request = MasterRequest::Operator(Request::SetTags(TagReport { node, boot, tags }));
     let mut pause = RETRY_MIN;
     while !context.is_stopped() {
-        if context.links().gate().level() >= Some(Level::OPERATIONS)
+        if context.links().gate().level() >= Some(Level::POOLS)
             && let Some(MasterReply::Operator(answer)) =
                 master_client.ask_master(request.clone()).await
         {

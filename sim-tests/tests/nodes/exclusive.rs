@@ -332,7 +332,7 @@ fn a_mounted_volume_becomes_exclusive_at_level_8_and_still_has_snapshots() {
         cluster.start(1).await;
         cluster
             .until("the level is raised", |status| {
-                status.level.current >= Level::INTEGRITY
+                status.level.current >= Level::EXCLUSIVE_VOLUMES
             })
             .await;
 

@@ -131,10 +131,10 @@ fn a_dormant_mount_sends_one_renewal_every_two_seconds() {
 #[test]
 fn a_mount_renews_its_leases_below_level_8_or_with_an_open_file() {
     each(0..2, async |case| {
-        let level = [Level::ERASURE, Level::INTEGRITY][usize::from(case == 1)];
+        let level = [Level::ERASURE, Level::IDLE_MOUNTS][usize::from(case == 1)];
         let cluster = cluster_of(1, case, Levels::BUILD.up_to(level)).await;
         let (mount, _) = used_mount(&cluster, "idle").await;
-        if level == Level::INTEGRITY {
+        if level == Level::IDLE_MOUNTS {
             let (dir, name) = (mount.root, "idle".into());
             let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
                 panic!("the file exists")
@@ -441,7 +441,7 @@ fn requests(client: &mut Client) -> Vec<(MessageId, MasterRequest)> {
 fn a_client_requests_and_merges_map_changes_from_level_8() {
     for (level, expected) in [
         (Level::ERASURE, MasterRequest::Map),
-        (Level::INTEGRITY, MasterRequest::MapSince { version: 5 }),
+        (Level::IDLE_MOUNTS, MasterRequest::MapSince { version: 5 }),
     ] {
         let now = Now::default();
         let mut client = Client::new(config(), 1, now);

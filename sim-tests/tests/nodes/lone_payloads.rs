@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 async fn cluster(seed: u64) -> Cluster {
     let cluster = Cluster::masterless(seed).await;
     for node in cluster.nodes.values() {
-        node.learn_level(Level::OPERATIONS).await;
+        node.learn_level(Level::LARGE_INLINE_PAYLOADS).await;
     }
     cluster.put(0, 0, Bytes::new()).await;
     cluster.converge().await;
@@ -87,7 +87,7 @@ fn a_stream_of_small_extents_stays_out_of_the_log() {
 
 #[test]
 fn the_log_stays_readable_for_earlier_releases_until_the_level_rises() {
-    for (newest, copies) in [(Level::INTEGRITY, 0), (Level::OPERATIONS, 1)] {
+    for (newest, copies) in [(Level(8), 0), (Level::LARGE_INLINE_PAYLOADS, 1)] {
         once(async move || {
             let levels = Levels {
                 newest,

@@ -38,7 +38,7 @@ async fn cluster(seed: u64, replicas: Replicas) -> (Cluster, VolumeId) {
 }
 
 async fn placement(cluster: &Cluster, id: VolumeId) -> VolumePlacement {
-    let status = placement::status(&access(cluster), Level::OPERATIONS).await;
+    let status = placement::status(&access(cluster), Level::POOLS).await;
     status.expect("the master responds").volumes[&id].clone()
 }
 

@@ -221,7 +221,7 @@ fn a_leader_that_missed_the_end_learns_it_without_a_link_to_the_master() {
 #[test]
 fn below_level_9_every_region_logs_the_end_but_not_all_at_once() {
     once(async || {
-        let (cluster, mount) = used_cluster(Levels::BUILD.up_to(Level::INTEGRITY), 40).await;
+        let (cluster, mount) = used_cluster(Levels::BUILD.up_to(Level(8)), 40).await;
         let session = unmount(&cluster, &mount).await;
         let groups = positions(&cluster, Space::Data);
         let is_everywhere = || groups.keys().all(|it| has_recorded(&cluster, *it, session));

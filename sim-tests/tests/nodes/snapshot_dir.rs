@@ -106,7 +106,7 @@ impl Browser {
 fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
     once(async || {
         let old = Levels {
-            newest: Level::INTEGRITY,
+            newest: Level(8),
             ..Levels::BUILD
         };
         let mut cluster = Cluster::bootstrap_with_levels(91, old).await;
@@ -130,14 +130,14 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
         }
         cluster
             .until("the level rises", |it| {
-                it.level.current >= Level::OPERATIONS
+                it.level.current >= Level::SNAPSHOT_DIR
             })
             .await;
         assert!(!is_on_after_create(&cluster, "old").await);
         assert!(is_on_after_create(&cluster, "new").await);
 
         let mount = cluster.mount(1).await;
-        while mount.client.level() < Level::OPERATIONS {
+        while mount.client.level() < Level::SNAPSHOT_DIR {
             sleep(Duration::from_secs(1)).await;
         }
         let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
@@ -156,7 +156,7 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
 
 #[test]
 fn only_root_may_enter_a_restricted_directory_and_that_needs_level_10() {
-    for level in [Level::OPERATIONS, Level::ROOT_SNAPSHOT_DIR] {
+    for level in [Level::SNAPSHOT_DIR, Level::ROOT_SNAPSHOT_DIR] {
         once(async move || {
             let mut cluster = Cluster::bootstrap_with_levels(93, Levels::BUILD.up_to(level)).await;
             cluster.join().await;
@@ -176,7 +176,7 @@ fn only_root_may_enter_a_restricted_directory_and_that_needs_level_10() {
                 panic!("getattr: {outcome:?}");
             };
             let expected = match level {
-                Level::OPERATIONS => (Some(VolumeError::RootSnapshotDirUnsupported), 0o555),
+                Level::SNAPSHOT_DIR => (Some(VolumeError::RootSnapshotDirUnsupported), 0o555),
                 _ => (None, 0o500),
             };
             assert_eq!((refusal, attr.mode), expected);

@@ -66,7 +66,7 @@ async fn snapshots(cluster: &Cluster) -> Vec<SnapshotInfo> {
 fn data_from_before_an_upgrade_is_attributed_without_waking_or_rescanning_regions() {
     once(async || {
         let old = Levels {
-            newest: Level::INTEGRITY,
+            newest: Level(8),
             ..Levels::BUILD
         };
         let mut cluster = Cluster::bootstrap_with_levels(90, old).await;
@@ -91,7 +91,7 @@ fn data_from_before_an_upgrade_is_attributed_without_waking_or_rescanning_region
         }
         cluster
             .until("the level rises", |it| {
-                it.level.current >= Level::OPERATIONS
+                it.level.current >= Level::SNAPSHOT_LIMITS
             })
             .await;
         let (name, value) = ("region_size".into(), "128KiB".into());

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use polyfs_access::snapshot;
 use polyfs_access::volume::{self, backups};
-use polyfs_args::CommonOptions;
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::{Create, Location};
 use polyfs_backup::{Baseline, Error, Exclude, Extras, Progress, Repository, SnapshotId, Summary};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::paths::real;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_cli_support::{container, output};
+use polyfs_command_line::CommonOptions;
+use polyfs_command_line::backup_options::{Create, Location};
 use polyfs_connect::client;
 use polyfs_connect::snapshot_queries::SnapshotQueries;
 use polyfs_remotes::Target;
@@ -39,9 +38,9 @@ const SWAPPED_OUT_SECONDS_MAX: i64 = 32 * 86_400;
 /// A failed attempt that has sent less is not worth its snapshot.
 const RESUMABLE_BYTES_MIN: u64 = 4 << 20;
 
-pub(super) fn run(options: &Create, flags: &BackupFlags) -> Outcome {
-    let exclude = parse_excludes(flags)?;
-    let site = Site::new(&options.location)?.limited(flags);
+pub(super) fn run(options: &Create) -> Outcome {
+    let exclude = parse_excludes(&options.exclude.patterns)?;
+    let site = Site::new(&options.location)?.limited(options.bandwidth);
     cluster::block_on(async {
         let access = cluster::reach(&options.location.common.cluster).await?;
         let volume = volume::find(&access, &options.volume).await?;
@@ -51,12 +50,12 @@ pub(super) fn run(options: &Create, flags: &BackupFlags) -> Outcome {
     })
 }
 
-pub(super) fn parse_excludes(flags: &BackupFlags) -> anyhow::Result<Vec<Exclude>> {
+pub(super) fn parse_excludes(patterns: &[String]) -> anyhow::Result<Vec<Exclude>> {
     let parse = |text: &String| {
         Exclude::parse(text)
             .map_err(|why| output::usage(format!("invalid --exclude {text:?}: {why}")))
     };
-    flags.exclude.iter().map(parse).collect()
+    patterns.iter().map(parse).collect()
 }
 
 pub(super) fn clip(text: &str) -> String {
@@ -299,7 +298,7 @@ impl<'a> Runner<'a> {
         let (repository, access) = (self.connect().await?, &self.access.clone());
         let prefix = repository.snapshot_prefix(&volume.record.name);
         access.await_level().await;
-        let is_incremental = access.links().gate().level() >= Some(Level::INTEGRITY);
+        let is_incremental = access.links().gate().level() >= Some(Level::INCREMENTAL_BACKUPS);
         // A failure here must leave no snapshot, since only the baseline shows which ones the next attempt may remove.
         let baseline = self.load_baseline(&repository, volume, is_incremental);
         let baseline = baseline.await?;

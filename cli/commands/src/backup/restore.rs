@@ -1,20 +1,18 @@
 //! `polyfs backup restore`: fills a directory, or a staged volume that it then publishes.
 
-use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use polyfs_access::volume::{self, staging};
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::Restore as Options;
-use polyfs_args::policy_flags::PolicyFlags;
 use polyfs_backup::{Error, Extras, Repository, Restore, Summary};
 use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_command_line::backup_options::Restore as Options;
+use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::level::Level;
@@ -157,16 +155,15 @@ impl Job {
     }
 }
 
-pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) -> Outcome {
-    let paths = paths.iter().map(|it| parse_path(it));
+pub(super) fn run(options: &Options) -> Outcome {
+    let paths = options.path.iter().map(|it| parse_path(it));
     let paths = paths.collect::<anyhow::Result<Vec<_>>>()?;
     options
         .to_dir
         .as_deref()
         .map_or(Ok(()), container::require_persistent)?;
-    let site = Site::new(&options.location)?.limited(flags);
-    let job =
-        prepare(&site, options, &paths, flags).map_err(|error| site.failure(ACTION, &error))?;
+    let site = Site::new(&options.location)?.limited(options.bandwidth);
+    let job = prepare(&site, options, &paths).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);
     let destination = match (&options.to_dir, &options.to_volume) {
         (Some(dir), _) => to_directory(&site, &job, dir).map(|()| dir.display().to_string())?,
@@ -206,12 +203,7 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
     Ok((json, text))
 }
 
-fn prepare(
-    site: &Site,
-    options: &Options,
-    paths: &[EntryPath],
-    flags: &BackupFlags,
-) -> Result<Job, Error> {
+fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, Error> {
     let (repository, id) = (site.open()?, options.backup.as_deref());
     let prepare = |volume| Restore::prepare_paths(&repository, id, volume, paths);
     let restore = match (prepare(options.volume.as_deref()), &options.to_volume) {
@@ -223,7 +215,12 @@ fn prepare(
         (result, _) => result,
     }?;
     let is_json = options.location.common.json;
-    Job::new(Arc::new(repository), restore, flags.policy.clone(), is_json)
+    Job::new(
+        Arc::new(repository),
+        restore,
+        options.policy.clone(),
+        is_json,
+    )
 }
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
@@ -275,7 +272,7 @@ pub(super) async fn fill_staged(
     signals: &mut ShutdownSignals,
 ) -> anyhow::Result<VolumeInfo> {
     // Only exclusivity keeps two equal commands from resuming the same volume.
-    let is_exclusive = access.links().gate().level() >= Some(Level::INTEGRITY);
+    let is_exclusive = access.links().gate().level() >= Some(Level::EXCLUSIVE_VOLUMES);
     let nonce = match is_exclusive {
         true => job.restore.stream_id(),
         false => access.runtime().random(),

@@ -16,8 +16,8 @@ const SETTINGS: [(Setting, &str, Level); 4] = [
         "--metadata deferred",
         Level::BATCHES,
     ),
-    (Setting::Exclusive, "--exclusive", Level::INTEGRITY),
-    (Setting::SnapshotDir, "--snapshot-dir", Level::OPERATIONS),
+    (Setting::Exclusive, "--exclusive", Level::EXCLUSIVE_VOLUMES),
+    (Setting::SnapshotDir, "--snapshot-dir", Level::SNAPSHOT_DIR),
     (
         Setting::RootSnapshotDir,
         "--snapshot-dir root",
@@ -83,7 +83,7 @@ pub(crate) async fn apply(
     if options.quota.is_limited() {
         current = volume::set_quota(access, &current, options.quota).await?;
     }
-    if extras.snapshot_limit.is_some() && is_supported("--snapshot-limit", Level::OPERATIONS) {
+    if extras.snapshot_limit.is_some() && is_supported("--snapshot-limit", Level::SNAPSHOT_LIMITS) {
         current = space::set_snapshot_limit(access, &current, extras.snapshot_limit).await?;
     }
     if !options.schedule.0.is_empty() {

@@ -6,9 +6,9 @@ use polyfs_access::snapshot;
 use polyfs_access::volume::clones::CloneError;
 use polyfs_access::volume::history::{self, Found};
 use polyfs_access::volume::{self, policy, staging, succession};
-use polyfs_args::transfer_options::CopyVolume;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_command_line::transfer_options::CopyVolume;
 use polyfs_connect::client;
 use polyfs_master::volume::original_name;
 use polyfs_net::runtime::Runtime as _;
@@ -40,7 +40,7 @@ pub(crate) fn run(options: &CopyVolume) -> anyhow::Result<()> {
 async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&options.common.cluster).await?;
     access.await_level().await;
-    if access.links().gate().level() < Some(Level::OPERATIONS) {
+    if access.links().gate().level() < Some(Level::VOLUME_COPIES) {
         return Err(VolumeError::PolicyUnsupported.into());
     }
     let source = &volume::find(access, &options.source.0).await?;

@@ -12,7 +12,7 @@ use crate::volume::VOLUMES_MAX;
 /// Whether a snapshot keeps the volume from being purged.
 #[must_use]
 pub fn is_retained(state: &MasterState, id: VolumeId) -> bool {
-    state.level >= Level::OPERATIONS
+    state.level >= Level::CLAIMS
         && state.snapshots.table(id).has_retained()
         && !planted!("retained_snapshot_purged")
 }
@@ -20,7 +20,7 @@ pub fn is_retained(state: &MasterState, id: VolumeId) -> bool {
 /// Runs before the catalog applies an entry.
 pub(super) fn check(state: &MasterState, entry: &VolumeEntry) -> Result<(), VolumeError> {
     let catalog = &state.catalog;
-    if state.level < Level::OPERATIONS {
+    if state.level < Level::CLAIMS {
         // Replicas of earlier releases count removed volumes, and all replicas must agree.
         if let VolumeEntry::Create { name, root, .. } | VolumeEntry::CreateWith { name, root, .. } =
             entry
@@ -96,7 +96,7 @@ mod tests {
     /// Volumes besides `default`, whose IDs start at 2.
     fn with_volumes(removed: usize, live: usize) -> MasterState {
         let mut state = bootstrapped();
-        state.level = Level::OPERATIONS;
+        state.level = Level::CLAIMS;
         for number in 0..removed + live {
             let mut record = VolumeRecord::plain(format!("v{number}"));
             if number < removed {
@@ -113,14 +113,14 @@ mod tests {
     #[test]
     fn removed_volumes_count_against_the_limit_only_below_level_9() {
         let state = &mut with_volumes(VOLUMES_MAX, VOLUMES_MAX - 2);
-        state.level = Level::INTEGRITY;
+        state.level = Level(8);
         assert_eq!(
             create(state, "last"),
             Err(VolumeError::TooMany),
             "an earlier release refuses this volume"
         );
         assert_eq!(create(state, "default"), Ok(VolumeId::DEFAULT));
-        state.level = Level::OPERATIONS;
+        state.level = Level::CLAIMS;
         let last = create(state, "last").unwrap();
         let restore = |state: &mut MasterState| {
             change(state, VolumeId(2), VolumeChange::Restore("back".into()))

@@ -20,7 +20,7 @@ pub(super) fn original(state: &MasterState, id: VolumeId) -> Option<VolumeId> {
         state.catalog.get(id)?.phase,
     );
     let is_pending = clone.restores.is_some() && !clone.is_copied && phase != Phase::Creating;
-    (is_pending && state.level >= Level::OPERATIONS).then_some(clone.origin.volume)
+    (is_pending && state.level >= Level::VOLUME_COPIES).then_some(clone.origin.volume)
 }
 
 /// Applies `CloneEntry::Succeed`. It returns `old`, so that the response has its revision.

@@ -64,7 +64,8 @@ impl<'a> Applicant<'a> {
 /// Whether a volume admits only one writable mount.
 #[must_use]
 pub fn is_exclusive(state: &MasterState, volume: VolumeId) -> bool {
-    state.level >= Level::INTEGRITY && state.catalog.settings(volume).has(Setting::Exclusive)
+    state.level >= Level::EXCLUSIVE_VOLUMES
+        && state.catalog.settings(volume).has(Setting::Exclusive)
 }
 
 /// A volume's writable sessions that have not ended.
@@ -167,7 +168,7 @@ pub(super) fn open(
 ) -> Reply {
     let applicant = Applicant::writer(token, request);
     match token {
-        _ if state.level < Level::INTEGRITY => Reply::NotFound,
+        _ if state.level < Level::EXCLUSIVE_VOLUMES => Reply::NotFound,
         Some(key) => tokens::open_session(state, key, &applicant, false),
         None => state.create_session(&applicant, false),
     }
@@ -202,7 +203,7 @@ pub(super) fn adoption(
     else {
         return Ok(None);
     };
-    let is_turned_on = state.level >= Level::INTEGRITY
+    let is_turned_on = state.level >= Level::EXCLUSIVE_VOLUMES
         && settings.has(Setting::Exclusive)
         && !is_exclusive(state, *id);
     let Some(record) = state.catalog.get(*id).filter(|_| is_turned_on) else {

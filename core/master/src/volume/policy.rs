@@ -28,9 +28,8 @@ pub fn resolve_policy(
         None if state.catalog.pools().len() >= POOLS_MAX => Err(VolumeError::TooManyPools),
         None => place(policy).map_err(VolumeError::Policy),
     };
-    let is_local = |settings: VolumeSettings| {
-        state.level >= Level::OPERATIONS && settings.has(Setting::Exclusive)
-    };
+    let is_local =
+        |settings: VolumeSettings| state.level >= Level::POOLS && settings.has(Setting::Exclusive);
     if let Propose(VolumeEntry::CreateWithPolicy { name, policy, .. }) = &request {
         admit(name, policy)?;
     } else if let Clone(CloneEntry::CreateWithPolicy(new, policy)) = &request {

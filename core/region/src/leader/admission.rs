@@ -102,17 +102,20 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
             cx.env.schedule_query(Query::new(asker, incoming.request));
         }
-        RequestBody::DataOp(DataOp::ClearTail { .. } | DataOp::Append { .. })
-            if cx.env.level < Level::INTEGRITY =>
-        {
+        RequestBody::DataOp(DataOp::ClearTail { .. }) if cx.env.level < Level::TAIL_CLEARS => {
             cx.env.refuse(asker, Refusal::Busy);
         }
-        RequestBody::DataOp(DataOp::ScatterChunks { .. }) if cx.env.level < Level::OPERATIONS => {
+        RequestBody::DataOp(DataOp::Append { .. }) if cx.env.level < Level::OPEN_TAILS => {
+            cx.env.refuse(asker, Refusal::Busy);
+        }
+        RequestBody::DataOp(DataOp::ScatterChunks { .. })
+            if cx.env.level < Level::SCATTERED_WRITES =>
+        {
             cx.env.refuse(asker, Refusal::Busy);
         }
         // Apply could not record which bytes are still lost.
         RequestBody::DataOp(ref op)
-            if cx.env.level < Level::INTEGRITY && lost::is_written_by(op) =>
+            if cx.env.level < Level::LOST_RANGES && lost::is_written_by(op) =>
         {
             cx.env.respond(asker, Answer::Data(Err(FsError::Io)));
         }

@@ -78,7 +78,7 @@ impl LockWaiters {
         if *answer != Answer::Meta(Err(FsError::WouldBlock)) {
             return self.notify(env, state, ino);
         }
-        if env.level >= Level::INTEGRITY {
+        if env.level >= Level::LOCK_NOTICES {
             self.add(env.now.mono, ino, owner, lock);
         }
         Ok(())

@@ -82,7 +82,7 @@ fn enter_era(state: &mut MemKv, era: u64) {
 
 #[test]
 fn only_rewritten_bytes_are_readable() {
-    let mut state = region(Level::INTEGRITY);
+    let mut state = region(Level::LOST_RANGES);
     assert_eq!(write(&mut state, 5000, "x"), DONE);
     assert_eq!(read(&state, None, 5000..5001), Some("x".into()));
     for range in [0..1, 4999..5001, 5000..5002] {
@@ -121,7 +121,7 @@ fn only_rewritten_bytes_are_readable() {
 
 #[test]
 fn a_snapshot_keeps_its_lost_bytes_until_it_is_swept() {
-    let mut state = region(Level::INTEGRITY);
+    let mut state = region(Level::LOST_RANGES);
     enter_era(&mut state, 1);
     write(&mut state, 0, "a");
     enter_era(&mut state, 2);
@@ -150,7 +150,7 @@ fn the_guard_refuses_writes_until_level_8() {
     apply(&mut state, &DataOp::RaiseFence { chunk, fence }, "");
     assert_eq!(write(&mut state, 1, "x"), Answer::Refused(Refusal::Fenced));
     assert_eq!(read(&state, None, 0..1), None);
-    record::raise_level(&mut state, Level::INTEGRITY).unwrap();
+    record::raise_level(&mut state, Level::LOST_RANGES).unwrap();
     assert_eq!(write(&mut state, 1, "x"), DONE);
     assert_eq!(read(&state, None, 1..2), Some("x".into()));
     assert_eq!(read(&state, None, 0..2), None);
@@ -158,7 +158,7 @@ fn the_guard_refuses_writes_until_level_8() {
 
 #[test]
 fn scattered_bytes_cannot_grow_the_record_without_bound() {
-    let mut state = region(Level::INTEGRITY);
+    let mut state = region(Level::LOST_RANGES);
     let count = u32::try_from(RANGES_MAX).unwrap();
     assert!((0..count).all(|index| write(&mut state, 2 * index, "x") == DONE));
     let before = state.clone();

@@ -47,7 +47,7 @@ fn descriptors() -> [Descriptor; 4] {
 }
 
 fn repaired(regions: &[MemKv]) -> (Vec<MemKv>, Repairs) {
-    repaired_with(regions, &RepairContext::new(Level::INTEGRITY))
+    repaired_with(regions, &RepairContext::new(Level::LOST_RANGES))
 }
 
 fn repaired_with(regions: &[MemKv], context: &RepairContext) -> (Vec<MemKv>, Repairs) {

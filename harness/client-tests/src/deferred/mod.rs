@@ -451,7 +451,7 @@ fn an_exclusive_writer_keeps_its_locks_only_with_its_deferred_changes() {
         let (mut cluster, dir) = start();
         let settings = cluster.clients[0].volume_settings();
         cluster.clients[0].set_volume_settings(settings.with(Setting::Exclusive, true));
-        cluster.clients[0].set_level(Level::INTEGRITY);
+        cluster.clients[0].set_level(Level(8));
         cluster.pass_millis(3000);
         let database = create(&mut cluster, dir, "database", OpenFlags::READ_WRITE);
         let lock = Call::SetLock {

@@ -37,7 +37,7 @@ fn cold_tree(level: Level, dirs: usize, files: usize) -> (Cluster, Ino, Vec<Ino>
 #[test]
 fn a_cold_stat_of_many_files_needs_few_queries() {
     const FILES: usize = 1000;
-    let [before, after] = [Level::ERASURE, Level::INTEGRITY].map(|level| {
+    let [before, after] = [Level::ERASURE, Level::LEASES_AHEAD].map(|level| {
         let (mut cluster, _, dirs) = cold_tree(level, 1, FILES);
         for number in 0..FILES {
             assert_eq!(
@@ -55,7 +55,7 @@ fn a_cold_stat_of_many_files_needs_few_queries() {
 
 #[test]
 fn a_few_lookups_prefetch_nothing() {
-    let (mut cluster, _, dirs) = cold_tree(Level::INTEGRITY, 1, 20);
+    let (mut cluster, _, dirs) = cold_tree(Level::LEASES_AHEAD, 1, 20);
     for name in ["f1", "f2", "f3"] {
         lookup(&mut cluster, 1, dirs[0], name).unwrap();
     }
@@ -70,7 +70,7 @@ fn a_few_lookups_prefetch_nothing() {
 /// Mount 1 prefetches a directory that it has changed itself, with a hard link to a file that mount 0 has changed.
 #[test]
 fn prefetched_entries_hide_no_queued_change() {
-    let (mut cluster, _, dirs) = cold_tree(Level::INTEGRITY, 2, 20);
+    let (mut cluster, _, dirs) = cold_tree(Level::LEASES_AHEAD, 2, 20);
     let (dir, linked) = (dirs[0], attr(lookup(&mut cluster, 0, dirs[1], "f0")).ino);
     cluster
         .call(Call::Link {
@@ -159,7 +159,7 @@ fn empty(cluster: &mut Cluster, dir: Ino) {
 #[test]
 fn removing_a_tree_waits_less_than_once_in_ten_files() {
     for (dirs, files) in [(200, 3), (30, 20), (1, 1000)] {
-        let (mut cluster, top, _) = cold_tree(Level::INTEGRITY, dirs, files);
+        let (mut cluster, top, _) = cold_tree(Level::LEASES_AHEAD, dirs, files);
         empty(&mut cluster, top);
         let (waits, queries, limit) = (
             cluster.trace.waits,
@@ -180,7 +180,7 @@ fn removing_a_tree_waits_less_than_once_in_ten_files() {
 #[test]
 fn linking_a_tree_needs_few_entries_and_queries() {
     const DIRS: usize = 200;
-    let [before, after] = [Level::ERASURE, Level::INTEGRITY].map(|level| {
+    let [before, after] = [Level::ERASURE, Level::LEASES_AHEAD].map(|level| {
         let (mut cluster, top, _) = cold_tree(level, DIRS, 1);
         let copy = make(&mut cluster, ROOT, "copy", FileKind::Directory);
         let mut linked = Vec::new();
@@ -214,7 +214,7 @@ fn linking_a_tree_needs_few_entries_and_queries() {
 
 #[test]
 fn only_a_walk_that_changes_directories_leases_ahead_and_it_recalls_nothing() {
-    let (mut cluster, top, _) = cold_tree(Level::INTEGRITY, 40, 2);
+    let (mut cluster, top, _) = cold_tree(Level::LEASES_AHEAD, 40, 2);
     let dirs = list(&mut cluster, 0, top);
     for dir in &dirs[30..] {
         list(&mut cluster, 1, dir.ino);

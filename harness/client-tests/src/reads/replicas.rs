@@ -108,7 +108,7 @@ fn byte_at(cluster: &mut Cluster, (mount, file): Descriptor, offset: u64) -> u8 
 
 #[test]
 fn reads_between_commits_stay_on_a_follower_that_is_one_commit_behind() {
-    let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+    let (mut cluster, file) = after_first_read(Level(9));
     for round in 0..100 {
         cluster.stall_follower();
         commit(&mut cluster, file, &[5000 + round * 2]);
@@ -126,7 +126,7 @@ fn exactly_the_written_bytes_are_read_from_the_leader() {
         &[10, 8000, CHUNK_BYTES + 20],
         &[CHUNK_BYTES - 1],
     ] {
-        let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+        let (mut cluster, file) = after_first_read(Level(9));
         write(&mut cluster, file, &vec![b'a'; (1 << 20) + 100]);
         cluster.stall_follower();
         commit(&mut cluster, file, offsets);
@@ -141,7 +141,7 @@ fn exactly_the_written_bytes_are_read_from_the_leader() {
 
 #[test]
 fn a_write_stays_visible_after_many_later_ones() {
-    let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+    let (mut cluster, file) = after_first_read(Level(9));
     cluster.stall_follower();
     commit(&mut cluster, file, &[0]);
     for _ in 0..100 {
@@ -152,7 +152,7 @@ fn a_write_stays_visible_after_many_later_ones() {
 
 #[test]
 fn one_position_serves_all_leases_that_were_granted_before_it() {
-    let (mut cluster, _) = after_first_read(Level::OPERATIONS);
+    let (mut cluster, _) = after_first_read(Level(9));
     let files = ["g", "h", "i"].map(|name| {
         let ino = create(&mut cluster, ROOT, name, &[b'a'; 9000]);
         let file = open(&mut cluster, READER, ino, false);

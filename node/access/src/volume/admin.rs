@@ -433,8 +433,8 @@ pub(super) async fn request<R: Runtime>(
                     }
                     _ if request.is_for_claims() => VolumeError::ClaimsUnsupported,
                     Level::VOLUMES => VolumeError::Unsupported,
-                    Level::INTEGRITY => VolumeError::ExclusiveUnsupported,
-                    Level::OPERATIONS => VolumeError::SnapshotLimitUnsupported,
+                    Level::EXCLUSIVE_VOLUMES => VolumeError::ExclusiveUnsupported,
+                    Level::SNAPSHOT_LIMITS => VolumeError::SnapshotLimitUnsupported,
                     _ => VolumeError::SettingsUnsupported,
                 });
             }

@@ -47,7 +47,7 @@ pub(super) fn region_of<D: Dir>(
     let waiting = Waiting::default();
     let state = ViewKv::new(view, holding, &waiting);
     let is_stamped = group != GroupId::MASTER
-        && polyfs_region::level(&state).is_ok_and(|level| level >= Level::OPERATIONS);
+        && polyfs_region::level(&state).is_ok_and(|level| level >= Level::CATCH_UP);
     let region = is_stamped.then(|| polyfs_region::descriptor(&state).ok());
     let region = region.flatten().map(|it| (it.space, it.places));
     state.failure().map_or(Ok(region), Err)

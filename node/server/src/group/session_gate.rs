@@ -103,7 +103,8 @@ impl SessionGate {
     pub(super) fn begin_term<R: Runtime>(&self, links: &Links<R>) {
         let has_master =
             links.gate().level().is_some() || !links.replicas_of(GroupId::MASTER).is_empty();
-        let may_have_missed_ends = has_master && links.gate().known().newest >= Level::OPERATIONS;
+        let may_have_missed_ends =
+            has_master && links.gate().known().newest >= Level::LAZY_SESSION_ENDS;
         let mut state = self.state.lock();
         state.offered = None;
         if may_have_missed_ends && !planted!("new_leader_skips_ended_sessions") {

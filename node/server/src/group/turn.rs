@@ -50,7 +50,7 @@ impl Turn {
                 outputs.extend(std::iter::from_fn(|| self.leading.poll_output()));
             }
             // Missed ends share a commit that is needed anyway.
-            if self.level >= Level::OPERATIONS
+            if self.level >= Level::LAZY_SESSION_ENDS
                 && outputs
                     .iter()
                     .any(|it| matches!(it, Output::Propose { .. }))

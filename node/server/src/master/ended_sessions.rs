@@ -100,7 +100,7 @@ async fn ask<R: Runtime>(
     may_forward: bool,
 ) -> Option<SessionSet> {
     let conn = master.context.links().reach(node).await?;
-    let call = match conn.peer_knows(Level::OPERATIONS) {
+    let call = match conn.peer_knows(Level::LAZY_SESSION_ENDS) {
         true => Call::EndedSessions { may_forward },
         // A linearizable response from an earlier release shows that the cluster is below level 9.
         false => Call::Master(MasterRequest::Operator(Request::Settings)),

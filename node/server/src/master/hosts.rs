@@ -15,7 +15,7 @@ pub(super) async fn respond<R: Runtime>(
     state: &MasterState,
     request: HostRequest,
 ) -> Option<HostReply> {
-    if state.level < Level::INTEGRITY {
+    if state.level < Level::HOST_REPORTS {
         return None;
     }
     let now = master.context.runtime().now().wall;

@@ -55,7 +55,7 @@ impl<R: Runtime> SessionEnds<R> {
             if self.pass().await == Some(true) {
                 // Each pass surveys all regions that still wait for their election.
                 let open = self.leader.with_term(|it, _| it.ends.open_regions().len());
-                let has_surveys = context.links().gate().level() >= Some(Level::OPERATIONS);
+                let has_surveys = context.links().gate().level() >= Some(Level::LAZY_SESSION_ENDS);
                 let surveyed = open.filter(|_| has_surveys).unwrap_or(0);
                 context
                     .runtime()
@@ -71,7 +71,7 @@ impl<R: Runtime> SessionEnds<R> {
         self.leader.with_term(|_, _| ())?;
         let state = self.leader.state()?;
         self.leader.with_term(|it, _| it.ends.follow(&state))?;
-        let targets = match state.level >= Level::OPERATIONS {
+        let targets = match state.level >= Level::LAZY_SESSION_ENDS {
             true => self.survey(&state).await?,
             false => self.all_open_regions()?,
         };
@@ -149,7 +149,7 @@ impl<R: Runtime> SessionEnds<R> {
 
     async fn notify_region(&self, target: Target, epoch: Epoch, sessions: Vec<SessionId>) {
         let Target { group, node, .. } = target;
-        tracing::debug!(%group, ?sessions, "ending sessions in a region");
+        polyfs_log::debug!(%group, ?sessions, "ending sessions in a region");
         let over = if node == self.leader.context.identity().node {
             self.leader.groups.end_sessions(group, epoch, &sessions)
         } else {

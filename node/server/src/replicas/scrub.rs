@@ -146,7 +146,7 @@ impl<R: Runtime> Scrubber<R> {
     }
 
     fn has_pass_records(&self) -> bool {
-        self.context.links().gate().level() >= Some(Level::OPERATIONS)
+        self.context.links().gate().level() >= Some(Level::RESUMABLE_SCRUBS)
     }
 
     async fn scrub_if_due(&self) -> Result<(), NodeError> {

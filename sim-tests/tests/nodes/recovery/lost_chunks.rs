@@ -131,7 +131,7 @@ async fn findings(cluster: &Cluster) -> Vec<&'static str> {
 #[test]
 fn lost_bytes_fail_until_each_is_overwritten_or_truncated() {
     once(async || {
-        let mut cluster = recovered(Level::INTEGRITY).await;
+        let mut cluster = recovered(Level::LOST_RANGES).await;
         let file = File::open(&cluster).await;
         file.write(SIZE, b"x").await.unwrap();
         assert_eq!(file.read(SIZE, 1).await, Ok(Reply::Data("x".into())));
@@ -243,7 +243,7 @@ fn a_punched_preallocated_chunk_survives_a_recovery() {
 #[test]
 fn an_overwrite_in_place_repairs_a_file() {
     once(async || {
-        let cluster = recovered(Level::INTEGRITY).await;
+        let cluster = recovered(Level::LOST_RANGES).await;
         let (file, content) = (File::open(&cluster).await, vec![1; SIZE as usize]);
         file.write(0, &content).await.unwrap();
         assert_eq!(file.read(0, SIZE).await, Ok(Reply::Data(content.into())));

@@ -154,7 +154,7 @@ fn only_the_last_reservation_becomes_a_region() {
 #[test]
 fn only_an_implied_policy_falls_back_to_the_shared_regions() {
     let (mut old, mut full, mut id) = (bootstrapped(), bootstrapped(), VolumeId::DEFAULT);
-    old.level = Level::INTEGRITY;
+    old.level = Level(8);
     for _ in 0..POOLS_MAX {
         id = id.next(true).unwrap();
         let (policy, phase) = (LOCAL, PoolPhase::New);

@@ -252,7 +252,7 @@ fn the_setting_needs_level_8() {
     let level = |is_on| VolumeRequest::Propose(configure(state, is_on)).level();
     assert_eq!(
         (level(true), level(false)),
-        (Level::INTEGRITY, Level::BATCHES)
+        (Level::EXCLUSIVE_VOLUMES, Level::BATCHES)
     );
     // A replica of the previous release stores the bit and ignores it, so this one must too.
     state.level = Level::ERASURE;

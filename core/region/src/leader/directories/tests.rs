@@ -503,7 +503,7 @@ fn a_lease_is_announced_only_after_views_of_its_files_are_gone() {
 /// A region that supports leases ahead.
 fn at_level_8() -> Region {
     let mut region = Region::new();
-    region::raise_level(&mut region.state, Level::INTEGRITY).unwrap();
+    region::raise_level(&mut region.state, Level::LEASES_AHEAD).unwrap();
     region.leader = lead(&region.state, 1, region.now);
     region
 }

@@ -178,7 +178,7 @@ fn a_clone_retries_an_unreachable_origin_but_not_a_lost_one() {
         (None, Answer::Refused(Refusal::Busy)),
         (Some(""), Answer::Data(Err(FsError::Io))),
     ] {
-        let mut region = Destination::new(Level::INTEGRITY);
+        let mut region = Destination::new(Level::LOST_RANGES);
         let unshare = DataOp::Unshare {
             chunk: chunk(OWN, 0),
             fence: Fence(0),
@@ -197,7 +197,7 @@ fn a_clone_retries_an_unreachable_origin_but_not_a_lost_one() {
 fn a_placeholder_takes_writes_only_from_level_8() {
     for (level, outcome) in [
         (Level::ERASURE, Answer::Data(Err(FsError::Io))),
-        (Level::INTEGRITY, DONE),
+        (Level::LOST_RANGES, DONE),
     ] {
         let write = DataOp::Write {
             chunk: ChunkName {

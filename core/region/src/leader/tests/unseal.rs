@@ -196,7 +196,7 @@ fn a_write_to_several_chunks_is_declined_while_one_is_sealed() {
         region.give(Input::request(Asker(1), None, request, "xr".into()))
     };
     assert_eq!(scatter(&mut region), [BUSY], "it needs level 9");
-    region.0.set_level(Level::OPERATIONS);
+    region.0.set_level(Level::SCATTERED_WRITES);
     let declined = Answer::Refused(Refusal::Changed);
     assert_eq!(
         scatter(&mut region),
