@@ -4,17 +4,14 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
+use polyfs_command_line::backup_flags::{cycle, rate};
 
 use crate::extra_flag::{extra_flag, value};
 use crate::policy_flags::PolicyFlags;
-use crate::units;
-use crate::volume_options::is_unlimited;
 
 pub(crate) const EXCLUDE: &str = "exclude";
 const BANDWIDTH_LIMIT: &str = "bandwidth-limit";
 const VERIFY_EVERY: &str = "verify-every";
-/// A lower rate probably lacks its unit.
-const RATE_MIN: u64 = 10_000;
 
 /// The values of these flags.
 #[derive(Clone, Debug)]
@@ -63,26 +60,6 @@ pub(crate) fn verify_flag() -> Arg {
         .default_value("30d")
         .value_parser(cycle)
         .help("Download and check a share of the data in each period, so that all of it is verified in this time; or `off`")
-}
-
-fn rate(text: &str) -> Result<Option<NonZeroU64>, String> {
-    if is_unlimited(text) {
-        return Ok(None);
-    }
-    match units::rate(text)? {
-        1..RATE_MIN => Err("the lowest limit is 10kB/s; add a unit, such as 5MB/s".into()),
-        rate => Ok(NonZeroU64::new(rate)),
-    }
-}
-
-fn cycle(text: &str) -> Result<Option<Duration>, String> {
-    if is_unlimited(text) {
-        return Ok(None);
-    }
-    match crate::schedule_options::interval(text)?.0 {
-        0 => Err("write a duration such as 30d, or `off`".into()),
-        seconds => Ok(Some(Duration::from_secs(seconds.into()))),
-    }
 }
 
 fn read(matches: &ArgMatches) -> BackupFlags {

@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
+use polyfs_command_line::backup_options::{id, rules};
 use polyfs_schema::schedule::Schedule;
 
 use crate::backup_flags::{all_flag, bandwidth_flag, exclude_flag, verify_flag};
 use crate::extra_flag::extra_flag;
 use crate::volume_options::{name, name_or_claim};
-use crate::{CommonOptions, schedule_options, units};
+use crate::{CommonOptions, units};
 
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
@@ -227,19 +228,4 @@ pub struct ChangePassphrase {
     /// Read the new passphrase from the first line of this file, or of stdin for `-` [default: ask].
     #[arg(long, value_name = "FILE")]
     pub new_passphrase_file: Option<PathBuf>,
-}
-
-fn rules(text: &str) -> Result<Schedule, String> {
-    match schedule_options::schedule(text)? {
-        none if none.0.is_empty() => Err("write at least one rule, such as daily:7".into()),
-        rules => Ok(rules),
-    }
-}
-
-fn id(text: &str) -> Result<String, String> {
-    let text = text.trim().to_ascii_lowercase();
-    match text.len() == 12 && text.bytes().all(|it| it.is_ascii_hexdigit()) {
-        true => Ok(text),
-        false => Err("an ID has 12 hexadecimal digits; see `polyfs backup list`".into()),
-    }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use polyfs_command_line::data_options::host_path;
 
 use crate::extra_flag::{extra_flag, value};
 
@@ -51,13 +52,9 @@ fn database_flag() -> Arg {
 
 /// `--database-dir` of the agents.
 pub(crate) fn host_database_flag() -> Arg {
-    let absolute = |text: &str| match text.starts_with('/') {
-        true => Ok(PathBuf::from(text)),
-        false => Err("it must be an absolute path on the host"),
-    };
     database_flag()
         .env("POLYFS_DATABASE_DIR")
-        .value_parser(absolute)
+        .value_parser(host_path)
 }
 
 /// Lets `--data` of `polyfs node` be repeated, or replaced by a list.

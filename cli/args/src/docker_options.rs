@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+pub(crate) use polyfs_command_line::docker_options::{absolute, timeout};
+
 use super::{mount_options, values};
 
 #[derive(clap::Subcommand, Debug)]
@@ -53,16 +55,6 @@ pub struct Recover {
 }
 
 #[derive(clap::Args, Debug)]
-#[non_exhaustive]
-pub struct RotateSecret {
-    #[command(flatten)]
-    pub engine: Engine,
-    /// Stop while the old secret still works, so that you can give the new one to machines outside the swarm.
-    #[arg(long)]
-    pub keep_old: bool,
-}
-
-#[derive(clap::Args, Debug)]
 pub struct Unshadow {
     #[command(flatten)]
     pub engine: Engine,
@@ -71,17 +63,6 @@ pub struct Unshadow {
     /// The new cluster volume that receives the local files [default: VOLUME-HOSTNAME].
     #[arg(long, value_name = "NAME")]
     pub to: Option<String>,
-}
-
-#[derive(clap::Args, Debug)]
-#[non_exhaustive]
-pub struct Refill {
-    /// The volume's name.
-    #[arg(value_parser = crate::volume_options::name)]
-    pub volume: String,
-    /// Remove nothing, and let containers start on the files as they are.
-    #[arg(long)]
-    pub keep: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -116,13 +97,4 @@ pub struct Agent {
     /// Cache up to this much file data on this host's disk, for all volumes together [default: no cache].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CACHE_SIZE", value_parser = mount_options::cache_size)]
     pub cache_size: Option<u64>,
-}
-
-pub(crate) fn absolute(text: &str) -> Result<PathBuf, String> {
-    let path = text.starts_with('/').then(|| text.into());
-    path.ok_or_else(|| "the path must be absolute".into())
-}
-
-pub(crate) fn timeout(text: &str) -> Result<String, String> {
-    mount_options::check_timeout(text).map(|()| text.into())
 }

@@ -6,12 +6,10 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
 
 use crate::backup_flags::{BackupFlags, bandwidth_flag};
 use crate::backup_options::{ChangePassphrase, Dump, Ls, Pin};
-use crate::docker_options::{Refill, RotateSecret};
 use crate::kubernetes_options::ClaimCommand;
-use crate::node_names::{self, NodeNames};
 use crate::security_options::CredentialOptions;
 use crate::transfer_options::CopyVolume;
-use crate::{Invocation, NodeTarget, OkToStop};
+use crate::{Invocation, OkToStop};
 
 /// Any parsed command line.
 #[derive(Debug)]
@@ -27,7 +25,6 @@ pub struct ExtraInvocation {
     pub log: Option<String>,
     pub credentials: CredentialOptions,
     pub command: ExtraCommand,
-    pub nodes: NodeNames,
 }
 
 #[derive(Debug)]
@@ -37,7 +34,6 @@ pub enum ExtraCommand {
     Volume(ExtraVolumeCommand),
     Backup(ExtraBackupCommand, BackupFlags),
     Kubernetes(ClaimCommand),
-    Docker(ExtraDockerCommand),
 }
 
 #[derive(Subcommand, Debug)]
@@ -45,8 +41,6 @@ pub enum ExtraCommand {
 pub enum ExtraNodeCommand {
     /// Exit with 0 if all data stays available while these nodes are stopped, and otherwise with 1.
     OkToStop(OkToStop),
-    /// Rebuild an unreachable node's data now, without waiting for dead_after. The node may still return.
-    MarkDead(NodeTarget),
 }
 
 #[derive(Subcommand, Debug)]
@@ -74,22 +68,6 @@ pub enum ExtraVolumeCommand {
     Copy(CopyVolume),
 }
 
-#[derive(Subcommand, Debug)]
-#[non_exhaustive]
-pub enum ExtraDockerCommand {
-    /// Replace the cluster secret on all hosts, and in every service that uses it. Run it on a manager.
-    ///
-    /// Volumes keep working. If it is interrupted, run it again.
-    RotateSecret(RotateSecret),
-    /// Empty a volume whose first fill from an image was interrupted, so that Docker fills it again.
-    ///
-    /// Its files are kept in a snapshot.
-    Refill(Refill),
-    /// Apply the edits among the declared volume options on standard input, and report the other differences.
-    #[command(hide = true)]
-    ApplyOptions,
-}
-
 /// The commands of [`Invocation`], and the extra ones.
 pub fn all_commands() -> clap::Command {
     let without_ls_alias = |it: clap::Command| match it.get_name() {
@@ -99,8 +77,7 @@ pub fn all_commands() -> clap::Command {
     Invocation::command().mut_subcommands(|it| match it.get_name() {
         "volume" => ExtraVolumeCommand::augment_subcommands(it),
         "kubernetes" => ClaimCommand::augment_subcommands(it),
-        "docker" => ExtraDockerCommand::augment_subcommands(it),
-        "node" => node_names::allow(ExtraNodeCommand::augment_subcommands(it)),
+        "node" => ExtraNodeCommand::augment_subcommands(it),
         "backup" => ExtraBackupCommand::augment_subcommands(it.mut_subcommands(without_ls_alias)),
         _ => it,
     })
@@ -139,20 +116,12 @@ impl Parsed {
             {
                 ExtraCommand::Kubernetes(ClaimCommand::from_arg_matches(at)?)
             }
-            Some(("docker", at))
-                if at
-                    .subcommand_name()
-                    .is_some_and(ExtraDockerCommand::has_subcommand) =>
-            {
-                ExtraCommand::Docker(ExtraDockerCommand::from_arg_matches(at)?)
-            }
             _ => return Invocation::from_arg_matches(matches).map(Self::Standard),
         };
         Ok(Self::Extra(ExtraInvocation {
             log: matches.get_one::<String>("log").cloned(),
             credentials: CredentialOptions::from_arg_matches(matches)?,
             command,
-            nodes: NodeNames::from_arg_matches(matches)?,
         }))
     }
 }

@@ -44,15 +44,6 @@ pub(crate) fn selected(matches: &ArgMatches) -> &ArgMatches {
         .map_or(matches, |(_, inner)| selected(inner))
 }
 
-/// The innermost subcommand.
-pub(crate) fn selected_command<'c>(
-    root: &'c clap::Command,
-    matches: &ArgMatches,
-) -> &'c clap::Command {
-    let path = std::iter::successors(matches.subcommand(), |(_, at)| at.subcommand());
-    path.fold(root, |at, (name, _)| at.find_subcommand(name).unwrap_or(at))
-}
-
 /// `None` if the flag was not given, or the command has no such flag of that type.
 pub(crate) fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Option<T> {
     matches.try_get_one(id).ok().flatten().cloned()

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use polyfs_schema::volume::claim::is_claim_name;
+use polyfs_command_line::kubernetes_options::{claim_or_none, label};
 
 use crate::docker_options::{Recover, absolute, timeout};
-use crate::volume_options::{is_unlimited, name_or_claim};
+use crate::volume_options::name_or_claim;
 use crate::{CommonOptions, mount_options, values};
 
 #[derive(clap::Subcommand, Debug)]
@@ -80,19 +80,6 @@ pub struct Agent {
     pub storage_nodes: Vec<(String, String)>,
 }
 
-fn label(text: &str) -> Result<(String, String), &'static str> {
-    let is_plain = |part: &str| {
-        part.chars()
-            .all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it))
-    };
-    match text.trim().split_once('=') {
-        Some((key, value)) if !key.is_empty() && is_plain(key) && is_plain(value) => {
-            Ok((key.into(), value.into()))
-        }
-        _ => Err("expected a node label, such as pool=storage"),
-    }
-}
-
 #[derive(clap::Subcommand, Debug)]
 #[non_exhaustive]
 pub enum ClaimCommand {
@@ -127,11 +114,4 @@ pub struct SetClaim {
     pub details: Option<String>,
     #[command(flatten)]
     pub common: CommonOptions,
-}
-
-fn claim_or_none(text: &str) -> Result<String, String> {
-    match is_claim_name(text) || is_unlimited(text) {
-        true => Ok(text.into()),
-        false => Err("write NAMESPACE/CLAIM, or `none`".into()),
-    }
 }

@@ -1,7 +1,7 @@
-//! The command line of `polyfs`: commands, flags, help texts and the configuration file.
+//! The command line of `polyfs` 0.3.0, for Rust code that uses its types.
 //!
-//! The doc comments of variants and fields are the help texts. A configuration file supplies the flags that the command line
-//! lacks.
+//! These declarations are frozen, and the binary does not use them: add flags and commands to `polyfs-command-line`. That
+//! crate supplies the parsers, and a test here checks that it accepts every command and flag of this one.
 
 pub mod backup_flags;
 pub mod backup_options;
@@ -12,13 +12,11 @@ pub mod docker_options;
 pub mod extra_commands;
 mod extra_flag;
 pub mod help;
-pub mod installed;
 pub mod kubernetes_options;
 pub mod memory_options;
 pub mod mirror_options;
 pub mod mount_options;
 mod node_commands;
-pub mod node_names;
 pub mod output_format;
 pub mod policy_flags;
 pub mod recovery_options;
@@ -29,6 +27,8 @@ pub mod snapshot_limit;
 pub mod snapshot_options;
 mod snapshot_syntax;
 pub mod stale;
+#[cfg(test)]
+mod tests;
 pub mod transfer_options;
 pub mod units;
 pub mod values;
@@ -38,14 +38,14 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
+pub use polyfs_command_line::NODES_MAX;
+use polyfs_command_line::help::decorated;
+use polyfs_command_line::{parsing, version};
 
 use crate::docker_options::DockerCommand;
 use crate::extra_commands::{Parsed, all_commands};
-use crate::extra_flag::selected_command;
-use crate::installed::Installed;
 use crate::mount_options::{CacheOptions, MountOptions};
 pub use crate::node_commands::{Drain, Forcible, NodeCommand, NodeTarget, OkToStop};
 use crate::output_format::{OutputFormat, json_flag};
@@ -90,8 +90,6 @@ pub struct Invocation {
     #[command(flatten)]
     pub snapshot_dir: snapshot_dir::SnapshotDir,
     #[command(flatten)]
-    pub snapshot_access: snapshot_dir::SnapshotAccess,
-    #[command(flatten)]
     pub stale: stale::Stale,
     #[command(flatten)]
     pub data: data_options::DataOptions,
@@ -99,8 +97,6 @@ pub struct Invocation {
     pub policy: policy_flags::PolicyFlags,
     #[command(flatten)]
     pub tags: policy_flags::TagList,
-    #[command(flatten)]
-    pub nodes: node_names::NodeNames,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -169,7 +165,7 @@ pub enum Command {
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Create, list, change, clone, copy, export, import and remove volumes.
+    /// Create, list, change, clone, copy, import and remove volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Take, schedule, list, restore and remove snapshots.
@@ -178,7 +174,7 @@ pub enum Command {
     /// Find misconfigurations, and show how to fix each.
     ///
     /// Checks the kernel, FUSE, host filesystems, sync latency, reachability, round trips, clock skew, zones, versions,
-    /// mounts, plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
+    /// plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
     Doctor(Doctor),
     /// Check the consistency of all metadata and file data.
     Fsck(CommonOptions),
@@ -225,9 +221,6 @@ pub enum Command {
     #[command(subcommand)]
     Kubernetes(kubernetes_options::KubernetesCommand),
 }
-
-/// The most nodes that may run in one process.
-pub const NODES_MAX: u16 = 64;
 
 /// `polyfs up`.
 #[derive(Args, Debug)]
@@ -541,14 +534,9 @@ pub struct Umount {
     pub lazy: bool,
 }
 
-/// The version, with the commit it was built from.
-const fn version() -> &'static str {
-    concat!(env!("CARGO_PKG_VERSION"), " (", env!("POLYFS_COMMIT"), ")")
-}
-
 /// Like [`parse_any`], but without the [extra commands](extra_commands).
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
-    match parse_with(typed, || help::decorated(Invocation::command()), None)? {
+    match parse_with(typed, || decorated(Invocation::command()))? {
         Parsed::Standard(invocation) => Ok(invocation),
         Parsed::Extra(_) => unreachable!("these commands include no extra one"),
     }
@@ -556,75 +544,21 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
 
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse_any(typed: Vec<OsString>) -> Result<Parsed, clap::Error> {
-    parse_with(typed, help::command, None)
+    parse_with(typed, help::command)
 }
 
-fn parse_with(
-    typed: Vec<OsString>,
-    root: fn() -> clap::Command,
-    installed: Option<&Installed>,
-) -> Result<Parsed, clap::Error> {
-    let typed = policy_flags::join_local_value(typed);
-    let invocation = parse_flags(root(), &typed, installed);
-    // The file may supply a required argument.
-    if let Err(error) = &invocation
-        && error.kind() != ErrorKind::MissingRequiredArgument
-    {
-        return invocation;
-    }
-    let Some(file) = file_of(&typed) else {
-        return invocation;
-    };
-    let mut all = typed.clone();
-    match configuration::flags_not_typed(&file, &all_commands(), &typed) {
-        Ok(flags) => {
-            let end = configuration::before_operands(&typed).count();
-            all.splice(end..end, flags);
-        }
-        Err(error) => {
-            let message = format!("{error:#}\n");
-            return Err(Invocation::command().error(ErrorKind::InvalidValue, message));
-        }
-    }
-    // The command line is valid, so any error comes from the file.
-    parse_flags(root(), &all, installed).map_err(|error| match error.kind() {
-        ErrorKind::MissingRequiredArgument => error,
-        kind => {
-            let text = error.render().to_string();
-            let text = text.trim_start_matches("error: ");
-            clap::Error::raw(kind, format!("in {}: {text}", file.display()))
-        }
+fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parsed, clap::Error> {
+    parsing::with_file(typed, all_commands, &|words| {
+        let mut root = root();
+        let matches = root.try_get_matches_from_mut(words)?;
+        let (command, _) = parsing::selected(&root, &matches);
+        Parsed::from_matches(&matches).map_err(|error| error.format(&mut command.clone()))
     })
-}
-
-/// Parses a command line without reading its configuration file.
-fn parse_flags(
-    mut root: clap::Command,
-    words: &[OsString],
-    installed: Option<&Installed>,
-) -> Result<Parsed, clap::Error> {
-    let matches = root.try_get_matches_from_mut(words)?;
-    let added = installed.map_or_else(Vec::new, |it| it.missing_flags(&root, &matches));
-    if !added.is_empty() {
-        let (flags, operands) = words.split_at(configuration::before_operands(words).count());
-        return parse_flags(root, &[flags, &added, operands].concat(), None);
-    }
-    // Show the usage of the selected command, as clap's own errors do.
-    Parsed::from_matches(&matches)
-        .map_err(|error| error.format(&mut selected_command(&root, &matches).clone()))
 }
 
 #[cfg(test)]
 fn parse_line(line: &str) -> Result<Invocation, clap::Error> {
     parse(line.split(' ').map(Into::into).collect())
-}
-
-/// The value of `--config`, even if the rest of the command line is incomplete.
-fn file_of(typed: &[OsString]) -> Option<PathBuf> {
-    let lenient = all_commands().ignore_errors(true);
-    let matches = lenient.try_get_matches_from(typed).ok()?;
-    let mut levels = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1));
-    levels.find_map(|at: &ArgMatches| at.get_one::<PathBuf>("config").cloned())
 }
 
 /// The completion script for a shell.
@@ -633,157 +567,4 @@ pub fn completions(shell: Shell) -> String {
     let mut command = all_commands();
     clap_complete::generate(shell, &mut command, "polyfs", &mut script);
     String::from_utf8_lossy(&script).into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse_words(words: &[&str]) -> Result<Invocation, clap::Error> {
-        parse(words.iter().map(Into::into).collect())
-    }
-
-    #[test]
-    fn the_commands_are_well_formed() {
-        Invocation::command().debug_assert();
-    }
-
-    #[test]
-    fn a_missing_mountpoint_is_a_usage_error() {
-        let error = parse_words(&["polyfs", "up"]).expect_err("no mountpoint");
-        assert_eq!(error.exit_code(), 2);
-    }
-
-    #[test]
-    fn an_invalid_value_is_a_usage_error_that_names_the_flag() {
-        let node = [
-            "polyfs",
-            "node",
-            "--data",
-            "/d",
-            "--listen",
-            "10.0.0.1:7791",
-        ];
-        for (flag, value) in [
-            ("--advertise", "foo:"),
-            ("--advertise", "foo:0"),
-            ("--advertise", "0.0.0.0:7791"),
-            ("--waypoint", ""),
-            ("--waypoint", "7790"),
-            ("--waypoint", "w1:7790,"),
-            ("--zone", "a\tb"),
-            ("--capacity", "0"),
-            ("--capacity", "9999999EB"),
-            ("--expect", "0"),
-            ("--max-feature-level", "0"),
-        ] {
-            let mut words = node.to_vec();
-            words.extend([flag, value]);
-            let error = parse_words(&words).expect_err(flag);
-            assert_eq!(error.exit_code(), 2);
-            assert!(error.to_string().contains(flag), "{flag} {value}: {error}");
-        }
-        let listen = ["polyfs", "node", "--data", "/d", "--listen", "7791"];
-        let error = parse_words(&listen).expect_err("no host");
-        assert!(error.to_string().contains("--listen"), "{error}");
-    }
-
-    #[test]
-    fn node_admin_commands_need_no_run_flags() {
-        for id in ["n3", "3"] {
-            let words = [
-                "polyfs",
-                "node",
-                "drain",
-                id,
-                "--force",
-                "--waypoint",
-                "w:1",
-            ];
-            let Command::Node(node) = parse_words(&words).expect("well formed").command else {
-                panic!("node was asked for")
-            };
-            let Node::Admin(NodeCommand::Drain(drain)) = node else {
-                panic!("drain was asked for")
-            };
-            assert!(drain.force && drain.of.id.0 == 3);
-            assert_eq!(drain.of.common.cluster.waypoint, ["w:1"]);
-        }
-        for (wrong, named) in [
-            (&["polyfs", "node"][..], "--data"),
-            (&["polyfs", "node", "remove"], "<ID>"),
-            (&["polyfs", "node", "remove", "third"], "n3"),
-            (&["polyfs", "node", "--data", "/d", "drain", "3"], "drain"),
-        ] {
-            let error = parse_words(wrong).expect_err(named);
-            assert_eq!(error.exit_code(), 2);
-            assert!(error.to_string().contains(named), "{error}");
-        }
-    }
-
-    /// As `POLYFS_WAYPOINT` does; but a test can't set a variable, so one that is always there stands in.
-    #[test]
-    fn a_run_flag_in_the_environment_does_not_affect_admin_commands() {
-        let from_path = |node: clap::Command| node.mut_arg("mount", |flag| flag.env("PATH"));
-        let command = Invocation::command().mut_subcommand("node", from_path);
-        let matches = command.try_get_matches_from(["polyfs", "node", "drain", "3"]);
-        let invocation = Invocation::from_arg_matches(&matches.expect("well formed"));
-        let command = invocation.expect("nothing is missing").command;
-        assert!(matches!(command, Command::Node(Node::Admin(_))));
-    }
-
-    #[test]
-    fn the_command_line_overrides_the_file() {
-        let dir = std::env::temp_dir().join(format!("polyfs-args-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a directory for the test");
-        let file = dir.join("polyfs.toml");
-        std::fs::write(&file, "data = \"/from/file\"\nlog = \"debug\"\n").expect("a file");
-        let file = file.to_str().expect("a plain path");
-        let typed = ["polyfs", "up", "/mnt", "--config", file, "--data", "/typed"];
-        let invocation = parse_words(&typed).expect("well formed");
-        assert_eq!(invocation.log.as_deref(), Some("debug"));
-        let Command::Up(up) = invocation.command else {
-            panic!("up was asked for")
-        };
-        assert_eq!(up.data, Some(PathBuf::from("/typed")));
-        std::fs::write(dir.join("polyfs.toml"), "dta = 1\n").expect("a file");
-        let error = parse_words(&typed).expect_err("an unknown key");
-        assert!(error.to_string().contains("dta"), "{error}");
-        std::fs::remove_dir_all(dir).expect("the test's own directory");
-    }
-
-    #[test]
-    fn the_file_can_supply_required_arguments() {
-        let dir = std::env::temp_dir().join(format!("polyfs-args-all-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a directory for the test");
-        let file = dir.join("node.toml");
-        std::fs::write(&file, "data = \"/d\"\nlisten = \"10.0.0.1:7791\"\n").expect("a file");
-        let name = file.to_str().expect("a plain path");
-        for typed in [
-            ["polyfs", "node", "--config", name],
-            ["polyfs", "--config", name, "node"],
-        ] {
-            let Command::Node(Node::Run(node)) = parse_words(&typed).expect("well formed").command
-            else {
-                panic!("node was asked for")
-            };
-            assert_eq!(node.listen, "10.0.0.1:7791");
-        }
-        // A node's file also works for admin commands.
-        let admin = parse_words(&["polyfs", "node", "undrain", "n1", "--config", name]);
-        assert!(matches!(
-            admin.expect("well formed").command,
-            Command::Node(Node::Admin(_))
-        ));
-        std::fs::write(&file, "data = \"/d\"\n").expect("a file");
-        let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no address");
-        assert_eq!(error.exit_code(), 2);
-        assert!(error.to_string().contains("--listen"), "{error}");
-        std::fs::write(&file, "data = \"/d\"\nlisten = \"x:\"\n").expect("a file");
-        let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no port");
-        assert_eq!(error.exit_code(), 2);
-        let text = error.to_string();
-        assert!(text.contains(name) && text.contains("HOST:PORT"), "{text}");
-        std::fs::remove_dir_all(dir).expect("the test's own directory");
-    }
 }

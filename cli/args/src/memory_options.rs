@@ -1,13 +1,12 @@
 //! `--memory`, for the commands that run nodes. Their released option types cannot get a field for it.
 
 use clap::Arg;
+pub use polyfs_command_line::memory_options::NODE_BYTES_MIN;
+use polyfs_command_line::memory_options::parse;
 
 use crate::extra_flag::{extra_flag, value};
-use crate::units;
 
 const ID: &str = "memory";
-/// The smallest budget of a node.
-pub const NODE_BYTES_MIN: u64 = 128_000_000;
 
 /// The value of `--memory` in bytes, if it was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,13 +20,6 @@ pub(crate) fn memory_flag() -> Arg {
         .allow_hyphen_values(true)
         .value_parser(parse)
         .help("The memory that storage nodes may use together, such as 256MB, without mounts [default: a quarter of the machine's, at most half of a container's limit]")
-}
-
-fn parse(text: &str) -> Result<u64, String> {
-    match units::size(text)? {
-        ..NODE_BYTES_MIN => Err("a node needs at least 128MB".into()),
-        bytes => Ok(bytes),
-    }
 }
 
 extra_flag!(MemoryOption, |matches| Self(value(matches, ID)));

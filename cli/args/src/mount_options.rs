@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{units, values};
-
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-const CACHE_BYTES_MIN: u64 = 64 << 20;
+use polyfs_command_line::mount_options::{Timeout, parse};
+pub use polyfs_command_line::mount_options::{cache_size, check_timeout};
 
 /// How a mount behaves.
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -41,45 +39,4 @@ pub struct CacheOptions {
     /// The most disk space for --cache-dir, such as 50GB [default: 10GiB].
     #[arg(long, value_name = "SIZE", requires = "cache_dir", allow_hyphen_values = true, value_parser = cache_size)]
     pub cache_size: Option<u64>,
-}
-
-/// The size of a disk cache, in bytes.
-pub fn cache_size(text: &str) -> Result<u64, String> {
-    match units::size(text)? {
-        ..CACHE_BYTES_MIN => Err("the cache needs at least 64MiB; write a size such as 10G".into()),
-        bytes => Ok(bytes),
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Timeout(Option<Duration>);
-
-/// Validates a value that is passed on as `--timeout`.
-pub fn check_timeout(text: &str) -> Result<(), String> {
-    parse(text).map(drop)
-}
-
-fn parse(text: &str) -> Result<Timeout, String> {
-    match values::duration_or_never(text)? {
-        Some(timeout) if timeout < TIMEOUT_MIN => {
-            Err("the timeout must be at least 1s; use `never` to wait forever".into())
-        }
-        timeout => Ok(Timeout(timeout)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use polyfs_schema::limits::CALL_DEADLINE;
-
-    use super::*;
-
-    #[test]
-    fn a_timeout_is_a_duration_of_a_second_or_more_or_never() {
-        assert_eq!(parse("30s"), Ok(Timeout(Some(CALL_DEADLINE))));
-        assert_eq!(parse("never"), Ok(Timeout(None)));
-        for bad in ["0", "999ms", "-1", "soon", ""] {
-            assert!(parse(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -29,7 +29,7 @@ pub enum NodeCommand {
 #[derive(Args, Debug)]
 #[non_exhaustive]
 pub struct OkToStop {
-    /// Node IDs from `polyfs status`, such as n3 or 3, host names or addresses. A host stands for all its nodes.
+    /// The node IDs from `polyfs status`, such as n3 or 3. Name all nodes of a machine that is to stop.
     #[arg(value_name = "NODE", required = true, value_delimiter = ',', value_parser = values::node)]
     pub nodes: Vec<NodeId>,
     /// Wait until they may stop.
@@ -42,7 +42,7 @@ pub struct OkToStop {
 /// The target of an admin command about a node.
 #[derive(Args, Debug)]
 pub struct NodeTarget {
-    /// The node's ID from `polyfs status`, such as n3 or 3, or its host name or address.
+    /// The node ID from `polyfs status`, such as n3 or 3.
     #[arg(value_parser = values::node)]
     pub id: NodeId,
     #[command(flatten)]

@@ -1,11 +1,9 @@
 //! `--json` for the commands whose options have no field for it.
 
 use clap::{Arg, ArgAction};
+use polyfs_command_line::output_format::ID;
 
 use crate::extra_flag::{extra_flag, value};
-
-/// Differs from the ID of the other commands' `--json`.
-const ID: &str = "offline-json";
 
 /// Whether `recover`, `salvage` or `briefcase verify` was given `--json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,11 +17,6 @@ pub(crate) fn json_flag() -> Arg {
         .long("json")
         .action(ArgAction::SetTrue)
         .help("Print the result as JSON, and all other text on stderr")
-}
-
-/// A configuration file cannot set this flag: up to release 0.2.0, these commands ignored its `json` key.
-pub(crate) fn is_json_flag(argument: &Arg) -> bool {
-    argument.get_id() == ID
 }
 
 extra_flag!(OutputFormat, |matches| match value(matches, ID) {

@@ -1,10 +1,8 @@
 //! `--replicas`, `--disks` and `--local` of the commands that create or change a volume, and `--tag` of nodes.
 
-use std::ffi::OsString;
-
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
-use polyfs_schema::placement::{PolicyError, VOTERS_MAX, check_tag};
+use polyfs_command_line::policy_flags::{disks, replicas};
 use polyfs_schema::pool::{Policy, Replicas};
 
 use crate::extra_flag::{extra_flag, value};
@@ -79,44 +77,6 @@ pub(crate) fn flags() -> [Arg; 3] {
             .value_parser(BoolishValueParser::new())
             .help("Keep a copy of the file data on the writer's machine. It is on for a new exclusive volume; `--local=false` turns it off"),
     ]
-}
-
-/// Rewrites `--local false` as `--local=false`. Otherwise `volume copy` would take the value for the name of the copy.
-pub(crate) fn join_local_value(mut words: Vec<OsString>) -> Vec<OsString> {
-    let flag = words
-        .iter()
-        .take_while(|word| *word != "--")
-        .position(|word| word == "--local");
-    if let Some(at) = flag
-        && let Some(next) = words.get(at + 1)
-        && let Some(text) = ["true", "false", "yes", "no", "on", "off"]
-            .into_iter()
-            .find(|it| next.eq_ignore_ascii_case(it))
-    {
-        words[at] = format!("--{LOCAL}={text}").into();
-        words.remove(at + 1);
-    }
-    words
-}
-
-fn replicas(text: &str) -> Result<Replicas, String> {
-    let text = text.trim().to_ascii_lowercase();
-    match (text.as_str(), text.parse::<u8>()) {
-        ("all", _) => Ok(Replicas::All),
-        ("default", _) => Ok(Replicas::Default),
-        (_, Ok(count @ 1..=VOTERS_MAX)) if count % 2 == 1 => Ok(Replicas::Count(count)),
-        (_, Ok(count @ 1..=VOTERS_MAX)) => Err(PolicyError::InvalidCount(count).to_string()),
-        _ => Err("write 1, 3, 5, 7, `all` or `default`".into()),
-    }
-}
-
-fn disks(text: &str) -> Result<Option<String>, String> {
-    let tag = text.trim().to_ascii_lowercase();
-    if tag.contains(',') {
-        return Err("a volume has one tag; give its nodes a common one".into());
-    }
-    check_tag(&tag).map_err(|error| error.to_string())?;
-    Ok(Some(tag).filter(|it| it != "any" && it != "none"))
 }
 
 extra_flag!(PolicyFlags, Self::read);

@@ -2,26 +2,7 @@
 
 use std::path::PathBuf;
 
-const STEPS: &str = "Use this only if the missing nodes or their disks will not come back: changes that only they had are lost. \
-It shows what may be lost and asks before it changes anything. If it is interrupted, run it again.
-
-  1. Unmount everywhere and stop all surviving nodes. Leave waypoints running.
-  2. If you have the space, copy the files out first:
-         polyfs salvage --data DIR --to OUT
-  3. With one survivor, or all survivors on this machine:
-         polyfs recover --data DIR...
-     With survivors on several machines, run on each:
-         polyfs recover --data DIR --export NAME.report
-     Then copy all reports to each, and run there:
-         polyfs recover --data DIR --reports *.report
-  4. Start the survivors as before, mount again, and run polyfs fsck.
-  5. Start new nodes with empty data directories until polyfs status says ok.
-
-The cluster gets a new ID. Old members that come back are fenced out, and exit.
-
-With Docker or Kubernetes, run one of these on every surviving host instead:
-  polyfs docker recover
-  polyfs kubernetes recover";
+use polyfs_command_line::recovery_options::STEPS;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = STEPS)]

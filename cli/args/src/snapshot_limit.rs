@@ -3,11 +3,8 @@
 use clap::Arg;
 
 use crate::extra_flag::{extra_flag, value};
-use crate::units;
 
 const ID: &str = "snapshot-limit";
-/// A smaller limit is almost certainly a number of snapshots, or lacks its unit.
-const BYTES_MIN: u64 = 8 << 10;
 
 /// The value of `--snapshot-limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,13 +24,7 @@ pub(crate) fn flag() -> Arg {
 }
 
 fn parse(text: &str) -> Result<SnapshotLimit, String> {
-    if crate::volume_options::is_unlimited(text) {
-        return Ok(SnapshotLimit::Given(None));
-    }
-    match units::size(text)? {
-        ..BYTES_MIN => Err("write a size of at least 8KiB, such as 10G, or `none` for no limit; --schedule sets the number of snapshots".into()),
-        bytes => Ok(SnapshotLimit::Given(Some(bytes))),
-    }
+    polyfs_command_line::snapshot_flags::limit(text).map(|it| SnapshotLimit::Given(it.0))
 }
 
 extra_flag!(SnapshotLimit, |matches| {

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches};
+use polyfs_command_line::snapshot_syntax::{one_name, qualified_snapshot};
 
 use crate::CommonOptions;
 use crate::snapshot_options::SnapshotTarget;
-use crate::volume_options::{MountTree, any_source, name, snapshot_name, source, subdir};
+use crate::volume_options::{MountTree, any_source, snapshot_name, source, subdir};
 
 #[derive(Args)]
 struct TargetArguments {
@@ -59,29 +60,6 @@ impl TreeArguments {
             snapshot: one_name("snapshots", suffix.flatten(), snapshot)?,
             subdir: self.subdir,
         })
-    }
-}
-
-/// Parses `[VOLUME@]SNAPSHOT`.
-fn qualified_snapshot(text: &str) -> Result<(Option<String>, String), String> {
-    match text.split_once('@') {
-        Some((volume, snapshot)) => Ok((Some(name(volume)?), snapshot_name(snapshot)?)),
-        None => Ok((None, snapshot_name(text)?)),
-    }
-}
-
-/// The name that either of two arguments gives. Fails if they differ.
-fn one_name(
-    kind: &str,
-    first: Option<String>,
-    second: Option<String>,
-) -> Result<Option<String>, Error> {
-    match (first, second) {
-        (Some(first), Some(second)) if first != second => Err(Error::raw(
-            ErrorKind::ArgumentConflict,
-            format!("two {kind} are named, {first} and {second}; name one, as VOLUME@SNAPSHOT"),
-        )),
-        (first, second) => Ok(first.or(second)),
     }
 }
 

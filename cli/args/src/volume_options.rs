@@ -1,23 +1,23 @@
-//! The arguments of `polyfs volume` and `polyfs mount --volume`, and the parsers for volume options.
+//! The arguments of `polyfs volume` and `polyfs mount --volume`.
 
-use std::path::{Component, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
-use clap::{Arg, Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
+pub use polyfs_command_line::volume_options::{
+    ErasureAfter, Limit, MetadataMode, bare_name, is_unlimited, name, snapshot_name,
+};
+pub(crate) use polyfs_command_line::volume_options::{
+    any_source, name_or_claim, name_or_label, source, subdir,
+};
+use polyfs_command_line::volume_options::{erasure_after, files, id, mode, size, without_claims};
 use polyfs_master::volume::DEFAULT_NAME;
-use polyfs_schema::attr::MODE_ALL;
 use polyfs_schema::schedule::Schedule;
-use polyfs_schema::snapshot::SnapshotError;
-use polyfs_schema::volume::claim::is_claim_name;
-use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
+use polyfs_schema::volume::{Quota, Setting, VolumeOptions};
 
-use super::{policy_flags, snapshot_dir, snapshot_limit, units};
+use super::{policy_flags, snapshot_dir, snapshot_limit};
 use crate::CommonOptions;
 use crate::transfer_options::{Export, Import};
-
-/// A smaller quota is almost certainly a number without its unit.
-const SIZE_MIN: u64 = 8 << 10;
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
@@ -178,15 +178,6 @@ pub struct Modes {
     pub erasure_after: Option<ErasureAfter>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum MetadataMode {
-    /// Before the call returns.
-    Durable,
-    /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed mount loses its last changes
-    /// and blocks their directories for 10 s.
-    Deferred,
-}
-
 impl Modes {
     pub fn choices(&self) -> Vec<(Setting, bool)> {
         let metadata = self
@@ -196,14 +187,6 @@ impl Modes {
         metadata.into_iter().chain(exclusive).collect()
     }
 }
-
-/// An erasure policy that was typed; `None` is off.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ErasureAfter(pub Option<Duration>);
-
-/// A limit that was typed; `None` is unlimited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limit(pub Option<u64>);
 
 /// Which directory tree `polyfs mount` shows.
 #[derive(Clone, Debug)]
@@ -219,236 +202,5 @@ pub struct MountTree {
 impl MountTree {
     pub fn volume(&self) -> &str {
         self.volume.as_deref().unwrap_or(DEFAULT_NAME)
-    }
-}
-
-pub fn name(text: &str) -> Result<String, String> {
-    check_name(text)
-        .map(|()| text.into())
-        .map_err(|error| error.to_string())
-}
-
-pub fn snapshot_name(text: &str) -> Result<String, String> {
-    name(text).map_err(|_| SnapshotError::InvalidName.to_string())
-}
-
-pub(crate) fn source(text: &str) -> Result<(String, Option<String>), String> {
-    match text.split_once('@') {
-        Some((volume, snapshot)) => Ok((name(volume)?, Some(snapshot_name(snapshot)?))),
-        None => Ok((name(text)?, None)),
-    }
-}
-
-/// The name in a removed volume's label.
-pub fn bare_name(text: &str) -> &str {
-    text.split_once("+removed-").map_or(text, |(name, _)| name)
-}
-
-/// An existing volume, by its name or as `NAMESPACE/CLAIM`.
-pub(crate) fn name_or_claim(text: &str) -> Result<String, String> {
-    match is_claim_name(text) {
-        true => Ok(text.into()),
-        false => name(text),
-    }
-}
-
-/// The same, or the label of a removed volume.
-pub(crate) fn name_or_label(text: &str) -> Result<String, String> {
-    name_or_claim(bare_name(text)).map(|_| text.into())
-}
-
-/// [`source`] with a volume that [`name_or_label`] accepts.
-pub(crate) fn any_source(text: &str) -> Result<(String, Option<String>), String> {
-    match text.split_once('@') {
-        Some((volume, snapshot)) => Ok((name_or_label(volume)?, Some(snapshot_name(snapshot)?))),
-        None => Ok((name_or_claim(text)?, None)),
-    }
-}
-
-/// Restricts the [`Target`] of a command that creates it.
-fn without_claims(argument: Arg) -> Arg {
-    match argument.get_id() == "name" {
-        true => argument
-            .value_parser(name)
-            .help("The volume's name: letters, digits, '_', '.' and '-'"),
-        false => argument,
-    }
-}
-
-pub(crate) fn subdir(path: PathBuf) -> Result<PathBuf, String> {
-    match path.components().any(|part| part == Component::ParentDir) {
-        true => Err("write a path from the volume's root, without `..`".into()),
-        false => Ok(path),
-    }
-}
-
-pub fn is_unlimited(text: &str) -> bool {
-    ["none", "unlimited", "off"]
-        .iter()
-        .any(|word| text.trim().eq_ignore_ascii_case(word))
-}
-
-fn size(text: &str) -> Result<Limit, String> {
-    if is_unlimited(text) {
-        return Ok(Limit(None));
-    }
-    match units::size(text)? {
-        ..SIZE_MIN => Err(
-            "the smallest quota is 8KiB; write a size such as 10G, or `none` for no limit".into(),
-        ),
-        bytes => Ok(Limit(Some(bytes))),
-    }
-}
-
-fn files(text: &str) -> Result<Limit, String> {
-    if is_unlimited(text) {
-        return Ok(Limit(None));
-    }
-    let has_multiplier = text.trim().ends_with(['k', 'K', 'm', 'M', 'g', 'G']);
-    match if has_multiplier {
-        units::size(text)
-    } else {
-        units::count(text)
-    } {
-        Ok(count @ 1..) => Ok(Limit(Some(count))),
-        _ => Err("write a positive number such as 5000, 100k or 2M, or `none` for no limit".into()),
-    }
-}
-
-fn erasure_after(text: &str) -> Result<ErasureAfter, String> {
-    if is_unlimited(text) || text.trim().eq_ignore_ascii_case("never") {
-        return Ok(ErasureAfter(None));
-    }
-    // Someone who means days or months would otherwise seal data that is in use.
-    if text
-        .trim()
-        .ends_with(|last: char| last.is_ascii_digit() || last == 'M')
-    {
-        return Err(
-            "the unit is missing or ambiguous; write a duration such as 30m or 7d, or `off`".into(),
-        );
-    }
-    match units::duration(text)?.as_secs() {
-        0 => Err("the shortest time is 1s; write a duration such as 7d, or `off`".into()),
-        seconds => Ok(ErasureAfter(Some(Duration::from_secs(seconds)))),
-    }
-}
-
-/// Names are refused: they mean different IDs on different hosts and inside containers.
-fn id(text: &str) -> Result<u32, String> {
-    let id = text.trim().parse().ok().filter(|id| *id != u32::MAX);
-    id.ok_or_else(|| "write a numeric ID from 0 to 4294967294; `id NAME` shows it".into())
-}
-
-/// Octal, as `ls` shows it, or as chmod's assignments.
-fn mode(text: &str) -> Result<u16, String> {
-    let text = text.trim();
-    let octal = u16::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok();
-    let mode = octal
-        .or_else(|| listed_mode(text))
-        .or_else(|| assigned_mode(text));
-    mode.filter(|mode| *mode <= MODE_ALL).ok_or_else(|| {
-        "write an octal mode up to 7777, such as 750 (quoted in YAML), or u=rwx,g=rx".into()
-    })
-}
-
-fn listed_mode(text: &str) -> Option<u16> {
-    let letters = Some(text.strip_prefix('d').unwrap_or(text)).filter(|it| it.len() == 9)?;
-    letters
-        .chars()
-        .zip("rwx".chars().cycle())
-        .try_fold(0, |mode, (letter, set)| {
-            (letter == set || letter == '-').then(|| mode << 1 | u16::from(letter == set))
-        })
-}
-
-fn assigned_mode(text: &str) -> Option<u16> {
-    let bits = |letters: &str, known: &str, masks: &[u16]| {
-        letters
-            .chars()
-            .try_fold(0, |bits, letter| Some(bits | masks[known.find(letter)?]))
-    };
-    text.split(',').try_fold(0, |mode: u16, clause| {
-        let (who, what) = clause.split_once('=').filter(|(who, _)| !who.is_empty())?;
-        let who: u16 = bits(who, "ugoa", &[0o4700, 0o2070, 0o1007, 0o7777])?;
-        let what: u16 = bits(
-            what,
-            "rwxXst",
-            &[0o444, 0o222, 0o111, 0o111, 0o6000, 0o1000],
-        )?;
-        Some((mode & !who) | (who & what))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_are_accepted_as_people_type_them() {
-        for text in [
-            "750",
-            "0750",
-            "0o750",
-            " 750 ",
-            "rwxr-x---",
-            "drwxr-x---",
-            "u=rwx,g=rx",
-            "a=rx,u=rwx,o=",
-        ] {
-            assert_eq!(mode(text), Ok(0o750), "{text}");
-        }
-        assert_eq!(mode("a=rwxt"), Ok(0o1777));
-        assert_eq!(size("None"), Ok(Limit(None)));
-        assert_eq!(size("1.5 gb"), Ok(Limit(Some(1_500_000_000))));
-        assert_eq!(erasure_after(" Off"), Ok(ErasureAfter(None)));
-        assert_eq!(
-            erasure_after("1.5 hours").unwrap().0,
-            Some(Duration::from_secs(5400))
-        );
-        assert_eq!(files("100k"), Ok(Limit(Some(100_000))));
-    }
-
-    #[test]
-    fn a_claim_names_only_an_existing_volume() {
-        for (line, is_valid) in [
-            ("volume show shop/db", true),
-            ("volume clone shop/db@s new", true),
-            ("snapshot rm db+removed-7@csi.s", true),
-            ("backup restore t --volume shop/db --to-volume new", true),
-            ("volume show shop/db/x", false),
-            ("volume create shop/db", false),
-            ("volume import shop/db dir", false),
-            ("volume clone db shop/db", false),
-            ("backup restore t --to-volume shop/db", false),
-        ] {
-            assert_eq!(
-                crate::parse_line(&format!("polyfs {line}")).is_ok(),
-                is_valid,
-                "{line}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_bad_option_is_named_in_the_error() {
-        for (flag, values) in [
-            ("--size", &["", "0", "10", "-1G", "big", "99EB"][..]),
-            ("--files", &["0", "-1", "1.5", "10MB", "k"]),
-            ("--uid", &["", "-1", "4294967295", "postgres"]),
-            ("--mode", &["", "888", "17777", "rwx", "g+w", "u=é"]),
-            ("--metadata", &["", "async", "true"]),
-            (
-                "--erasure-after",
-                &["", "0", "7", "1M", "500ms", "-1h", "on", "999y"],
-            ),
-            ("--sise", &["10G"]),
-        ] {
-            for value in values {
-                let words = ["polyfs", "volume", "create", "v", flag, value];
-                let error = crate::parse(words.map(Into::into).into()).expect_err(value);
-                assert!(error.to_string().contains(flag), "{error}");
-            }
-        }
     }
 }

@@ -12,7 +12,7 @@ mod snapshots;
 mod verify;
 pub(crate) mod volume_options;
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -21,15 +21,14 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::Context as _;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::{BackupCommand, Location};
-use polyfs_args::extra_commands::ExtraBackupCommand;
 use polyfs_backup::{Error, Repository, Summary};
 use polyfs_briefcase::Passphrase;
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::progress;
 use polyfs_cli_support::signals::ShutdownSignals;
+use polyfs_command_line::backup_flags::Bandwidth;
+use polyfs_command_line::backup_options::{BackupCommand, Location};
 use polyfs_mirror::Remote;
 use polyfs_remotes::{Settings, Target};
 use polyfs_schema::error::FsError;
@@ -54,32 +53,35 @@ pub(crate) const fn connects(command: &BackupCommand) -> bool {
             true
         }
         BackupCommand::Restore(options) => options.to_dir.is_none(),
-        BackupCommand::List { .. } | BackupCommand::Verify(_) | BackupCommand::Prune(_) => false,
+        BackupCommand::List { .. }
+        | BackupCommand::Verify(_)
+        | BackupCommand::Prune(_)
+        | BackupCommand::Ls(_)
+        | BackupCommand::Dump(_)
+        | BackupCommand::Passphrase(_)
+        | BackupCommand::Pin(_)
+        | BackupCommand::Unpin(_) => false,
     }
 }
 
-pub(crate) fn run(
-    command: &BackupCommand,
-    paths: &[OsString],
-    flags: &BackupFlags,
-) -> anyhow::Result<()> {
+pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
     let (location, result) = match command {
-        BackupCommand::Create(options) => (&options.location, create::run(options, flags)),
-        BackupCommand::Schedule(options) => return schedule::run(options, flags),
+        BackupCommand::Create(options) => (&options.location, create::run(options)),
+        BackupCommand::Schedule(options) => return schedule::run(options),
         BackupCommand::List { location, volume } => {
             return maintain::list(location, volume.as_deref());
         }
-        BackupCommand::Verify(options) => return verify::run(options, flags),
+        BackupCommand::Verify(options) => return verify::run(options),
         BackupCommand::Prune(options) => (&options.location, maintain::prune(options)),
-        BackupCommand::Restore(options) => match (&options.to_dir, &options.to_volume) {
-            (None, None) => (
-                &options.location,
-                restore_all::run(&options.location, flags),
-            ),
-            _ => (&options.location, restore::run(options, paths, flags)),
-        },
+        BackupCommand::Restore(it) if it.all => (&it.location, restore_all::run(it)),
+        BackupCommand::Restore(it) => (&it.location, restore::run(it)),
+        BackupCommand::Ls(it) => return browse::ls(it),
+        BackupCommand::Dump(it) => return browse::dump(it),
+        BackupCommand::Passphrase(it) => (&it.location, key::change_passphrase(it)),
+        BackupCommand::Pin(it) => (&it.location, maintain::pin(it, true)),
+        BackupCommand::Unpin(it) => (&it.location, maintain::pin(it, false)),
         BackupCommand::Forget {
             volume,
             target,
@@ -88,20 +90,6 @@ pub(crate) fn run(
             let forgotten = cluster::block_on(create::forget(volume, target, common));
             return volume::report(common, forgotten);
         }
-    };
-    volume::report(&location.common, result)
-}
-
-/// Like [`run`]. None of these connects to a cluster.
-pub(crate) fn run_extra(command: &ExtraBackupCommand, flags: &BackupFlags) -> anyhow::Result<()> {
-    nix::sys::prctl::set_dumpable(false)?;
-    let (location, result) = match command {
-        ExtraBackupCommand::Ls(it) => return browse::ls(it),
-        ExtraBackupCommand::Dump(it) => return browse::dump(it, flags),
-        ExtraBackupCommand::Passphrase(it) => (&it.location, key::change_passphrase(it)),
-        ExtraBackupCommand::Pin(it) => (&it.location, maintain::pin(it, true)),
-        ExtraBackupCommand::Unpin(it) => (&it.location, maintain::pin(it, false)),
-        _ => unreachable!("every command has an arm"),
     };
     volume::report(&location.common, result)
 }
@@ -132,8 +120,8 @@ impl Site {
         })
     }
 
-    fn limited(mut self, flags: &BackupFlags) -> Self {
-        self.bandwidth_limit = flags.bandwidth_limit;
+    fn limited(mut self, bandwidth: Bandwidth) -> Self {
+        self.bandwidth_limit = bandwidth.limit();
         self
     }
 

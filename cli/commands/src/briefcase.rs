@@ -8,10 +8,9 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use bytesize::ByteSize;
 use indicatif::ProgressBar;
-use polyfs_args::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
-use polyfs_args::output_format::OutputFormat;
 use polyfs_briefcase::{Briefcase, Folder, Peer};
 use polyfs_cli_support::{container, output};
+use polyfs_command_line::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
 use polyfs_mirror::Options;
 use polyfs_mirror_runner::{Connection, Progress, summary};
 
@@ -26,7 +25,7 @@ pub(crate) fn connects(command: &BriefcaseCommand) -> bool {
     matches!(command, BriefcaseCommand::Sync(options) if options.volume.is_some())
 }
 
-pub(crate) fn run(command: &BriefcaseCommand, format: OutputFormat) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
     destinations(command).try_for_each(container::require_persistent)?;
@@ -38,15 +37,18 @@ pub(crate) fn run(command: &BriefcaseCommand, format: OutputFormat) -> anyhow::R
         BriefcaseCommand::Verify {
             location,
             repair: false,
+            format,
         } => (
             "verify",
             location,
-            Reporter::run(format, |it| verify(location, it)).map(success),
+            Reporter::run(*format, |it| verify(location, it)).map(success),
         ),
-        BriefcaseCommand::Verify { location, .. } => (
+        BriefcaseCommand::Verify {
+            location, format, ..
+        } => (
             "repair",
             location,
-            Reporter::run(format, |it| repair(location, it)).map(success),
+            Reporter::run(*format, |it| repair(location, it)).map(success),
         ),
     };
     result.with_context(|| failure(verb, location))

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use polyfs_access::volume::history::{self, Found};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_access::volume::{self, claims};
-use polyfs_args::CommonOptions;
-use polyfs_args::kubernetes_options::{ClaimCommand, SetClaim};
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::CommonOptions;
+use polyfs_command_line::kubernetes_options::{ClaimCommand, SetClaim};
 use polyfs_schema::volume::claim::{Claim, DETAILS_BYTES_MAX, is_claim_name};
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use polyfs_supervisor::snapshots::SnapshotInfo;
@@ -32,7 +32,6 @@ pub(crate) fn run(command: &ClaimCommand) -> anyhow::Result<()> {
             let found = block_on(snapshots(id.as_deref(), common));
             report(common, found.map(|it| as_json(json!(it))))
         }
-        _ => unreachable!("every command has an arm"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Connects to the cluster that the command line names.
 
-use polyfs_args::Cluster;
+use polyfs_command_line::Cluster;
 pub(crate) use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::cluster::{self, ClusterAddress};
 pub(crate) use polyfs_connect::executor::block_on;

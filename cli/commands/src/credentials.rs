@@ -3,9 +3,8 @@
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 
-use polyfs_args::security_options::CredentialOptions;
-use polyfs_args::{Command, Invocation};
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::{Command, Invocation, Node};
 use polyfs_mount::{goes_to_background, kept_secret, worker};
 use polyfs_runtime_tokio::Credentials;
 
@@ -23,6 +22,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             | Command::Umount(_)
             | Command::Reload { .. }
             | Command::Sync { .. }
+            | Command::Trace(_)
             | Command::Salvage(_)
             | Command::ManPages { .. }
             | Command::Completions { .. },
@@ -46,26 +46,14 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             Credentials::from_token_file(kept_secret::resolve(token))?
         }
         // The nodes of the disks cannot read a pipe again.
-        (Command::Node(_), Some(secret), _)
-            if invocation.data.all().len() > 1 && !crate::disks::is_child() =>
+        (Command::Node(Node::Run(node)), Some(secret), _)
+            if node.directories().len() > 1 && !crate::disks::is_child() =>
         {
             kept_secret::keep(secret);
             Credentials::from_secret_file(kept_secret::resolve(secret))?
         }
-        _ => return install_secret(options),
-    };
-    credentials
-        .allowing_plaintext(options.allow_plaintext)
-        .install();
-    Ok(())
-}
-
-/// Like [`install`], for a command that connects and accepts no token.
-pub(crate) fn install_secret(options: &CredentialOptions) -> anyhow::Result<()> {
-    let credentials = match (&options.secret_file, &options.token_file) {
-        (None, None) => return Ok(()),
-        (Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
-        (None, Some(_)) => {
+        (_, Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
+        (_, None, Some(_)) => {
             return Err(usage(
                 "a token only permits `polyfs mount`; this command needs --secret-file",
             ));

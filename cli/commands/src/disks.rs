@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures::future::join_all;
-use polyfs_args::NodeOptions;
-use polyfs_args::data_options::DataOptions;
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
+use polyfs_command_line::NodeOptions;
 use polyfs_daemon::node::JoinError;
 use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_supervisor::host_disks;
@@ -42,29 +41,28 @@ pub(crate) fn count() -> u16 {
 /// Calls `run_one` if this process has one directory, and otherwise supervises the children.
 pub(crate) fn run(
     mut options: NodeOptions,
-    data: &DataOptions,
     run_one: impl FnOnce(&NodeOptions, Option<&Path>) -> Result<()>,
 ) -> Result<()> {
     if let Some(assignment) = Assignment::inherited() {
         assignment.enter(&mut options)?;
-    } else if data.all().len() > 1 {
+    } else if options.directories().len() > 1 {
         node::check_address(&options)?;
-        return cluster::block_on(serve(options, data));
+        return cluster::block_on(serve(options));
     }
-    let database = data
-        .database
+    let database = options
+        .database_dir
         .as_deref()
         .map(crate::data_disk::resolve_on_host);
     run_one(&options, database.as_deref())
 }
 
-async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {
+async fn serve(mut options: NodeOptions) -> Result<()> {
     maintenance::until_started().await;
     let directories = match LocalHost::detect() {
-        Some(host) if data.repeated == [host.node_data()] => {
-            host_disks::directories(host.dir(), &data.listed)
+        Some(host) if options.repeated == [host.node_data()] => {
+            host_disks::directories(host.dir(), &options.listed.directories())
         }
-        _ => data.all(),
+        _ => options.directories(),
     };
     let mut end = signals::listen()?;
     let runtime = TokioRuntime::new();

@@ -15,7 +15,7 @@ mod tests;
 use std::process::ExitCode;
 
 use polyfs_access::tolerance::Depth;
-use polyfs_args::{Cluster, Doctor};
+use polyfs_command_line::{Cluster, Doctor};
 use polyfs_master::tolerance::Tolerance;
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 
 use indicatif::ProgressBar;
 use polyfs_access::fsck::{Coverage, Progress, Report};
-use polyfs_args::CommonOptions;
 use polyfs_cli_support::{output, progress};
+use polyfs_command_line::CommonOptions;
 use polyfs_connect::checks;
 use polyfs_region::audit::Finding;
 use polyfs_schema::escape::escaped;

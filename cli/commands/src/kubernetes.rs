@@ -1,9 +1,8 @@
 //! `polyfs kubernetes`: the processes of the two DaemonSets, and the commands that maintain a host.
 
 use anyhow::Context as _;
-use polyfs_args::data_options::DataOptions;
-use polyfs_args::kubernetes_options::{Agent, KubernetesCommand};
 use polyfs_cli_support::output;
+use polyfs_command_line::kubernetes_options::{Agent, KubernetesCommand};
 use polyfs_kubernetes::{HOST_DIR, agent, host};
 use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::local_host::LocalHost;
@@ -11,9 +10,9 @@ use polyfs_supervisor::local_host::LocalHost;
 use crate::cluster::block_on;
 use crate::docker::{maintenance, recover, report};
 
-pub(crate) fn run(command: KubernetesCommand, data: DataOptions) -> anyhow::Result<()> {
+pub(crate) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
     match command {
-        KubernetesCommand::Agent(options) => agent::run(&config(data, options)),
+        KubernetesCommand::Agent(options) => agent::run(&config(options)),
         KubernetesCommand::Host => host::run(),
         KubernetesCommand::Stop => {
             let host = local_host()?;
@@ -28,6 +27,7 @@ pub(crate) fn run(command: KubernetesCommand, data: DataOptions) -> anyhow::Resu
         KubernetesCommand::Rejoin => block_on(maintenance::rejoin(&local_host()?)),
         KubernetesCommand::Recover(options) => recover::run(&local_host()?, &options),
         KubernetesCommand::Report => block_on(report(&local_host()?)),
+        KubernetesCommand::Claim(command) => crate::claims::run(&command),
     }
 }
 
@@ -37,13 +37,13 @@ fn local_host() -> anyhow::Result<LocalHost> {
     )
 }
 
-fn config(data: DataOptions, options: Agent) -> agent::Config {
+fn config(options: Agent) -> agent::Config {
     let mut config = agent::Config::default();
     config.node_name = options.node_name;
     config.node_ip = Some(options.node_ip);
     config.kubelet_dir = options.kubelet_dir;
     config.host_path = options.host_dir;
-    config.disks = data.listed;
+    config.disks = options.storage.disks.directories();
     config.waypoints = options.waypoint;
     config.storage_labels = options.storage_nodes;
     config.fails_over = options.failover;
@@ -51,7 +51,9 @@ fn config(data: DataOptions, options: Agent) -> agent::Config {
     config.node_flags.extend(crate::memory::node_flag());
     config.node_flags.extend(crate::tags::node_flag());
     config.node_flags.extend(
-        data.database
+        options
+            .storage
+            .database_dir
             .as_deref()
             .map(crate::data_disk::database_flag),
     );

@@ -68,6 +68,7 @@ mod temp_files;
 mod token;
 mod tolerance;
 mod top;
+mod trace;
 mod transfer;
 mod up;
 mod volume;
@@ -78,12 +79,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::error::ContextValue;
-use polyfs_args::extra_commands::{
-    ExtraCommand, ExtraInvocation, ExtraNodeCommand, ExtraVolumeCommand, Parsed,
-};
-use polyfs_args::security_options::SecretCommand;
-use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output;
+use polyfs_command_line::security_options::SecretCommand;
+use polyfs_command_line::{Command, Invocation, Node, parsing};
 use polyfs_mount::{goes_to_background, reload, shutdown, worker};
 use polyfs_schema::escape::escaped;
 
@@ -98,13 +96,8 @@ pub fn main() -> ExitCode {
         return result.map_or_else(|error| output::fail(&error), |()| ExitCode::SUCCESS);
     }
     let typed = std::env::args_os().collect();
-    let parsed = match package::settings() {
-        Some(installed) => installed.parse(typed),
-        None => polyfs_args::parse_any(typed),
-    };
-    let invocation = match parsed {
-        Ok(Parsed::Standard(invocation)) => invocation,
-        Ok(Parsed::Extra(invocation)) => return exit_code(run_extra(&invocation)),
+    let invocation = match parsing::parse_on_host(typed, package::settings().as_ref()) {
+        Ok(invocation) => invocation,
         Err(error) => {
             let text = error.to_string();
             let summary = text.lines().next().unwrap_or_default();
@@ -116,11 +109,7 @@ pub fn main() -> ExitCode {
         Command::Mount(options) if !goes_to_background(options.daemon) => options.log_file.clone(),
         _ => None,
     };
-    let log = match &invocation.command {
-        Command::Briefcase(_) => Some(logging::without_fuse_requests(invocation.log.as_deref())),
-        _ => invocation.log.clone(),
-    };
-    let done = logging::start(log.as_deref(), log_file.as_deref());
+    let done = logging::start(invocation.log.as_deref(), log_file.as_deref());
     exit_code(done.and_then(|()| run(invocation)))
 }
 
@@ -150,50 +139,17 @@ fn exit_with_usage(mut error: clap::Error) -> ! {
     std::process::exit(error.exit_code())
 }
 
-fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
-    logging::start(invocation.log.as_deref(), None)?;
-    match &invocation.command {
-        ExtraCommand::Node(ExtraNodeCommand::OkToStop(options)) => {
-            credentials::install_secret(&invocation.credentials)?;
-            cluster::block_on(stop_check::ok_to_stop(options, &invocation.nodes))?;
-        }
-        ExtraCommand::Node(ExtraNodeCommand::MarkDead(target)) => {
-            credentials::install_secret(&invocation.credentials)?;
-            operator::mark_dead(&target.common, &invocation.nodes)?;
-        }
-        ExtraCommand::Volume(ExtraVolumeCommand::Copy(options)) => {
-            credentials::install_secret(&invocation.credentials)?;
-            transfer::volume_copy::run(options)?;
-        }
-        ExtraCommand::Kubernetes(command) => {
-            credentials::install_secret(&invocation.credentials)?;
-            claims::run(command)?;
-        }
-        ExtraCommand::Docker(command) => {
-            credentials::install_secret(&invocation.credentials)?;
-            docker::run_extra(command)?;
-        }
-        ExtraCommand::Backup(command, flags) => backup::run_extra(command, flags)?,
-        _ => unreachable!("every command has an arm"),
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
-    memory::install(invocation.memory);
-    tags::install(&invocation)?;
+    if let Some((budget, tags)) = invocation.command.node_flags() {
+        memory::install(budget);
+        tags::install(tags, &invocation.command)?;
+    }
     credentials::install(&invocation)?;
-    let format = invocation.format;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
-        Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
-        Command::Node(Node::Admin(command)) => operator::node(&command, &invocation.nodes)?,
-        Command::Volume(command) => volume::run(
-            &command,
-            invocation.snapshot_limit,
-            invocation.snapshot_access,
-            &invocation.policy,
-        )?,
+        Command::Node(Node::Run(options)) => disks::run(options, node::run)?,
+        Command::Node(Node::Admin(command)) => operator::node(&command)?,
+        Command::Volume(command) => volume::run(&command)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,
@@ -204,28 +160,31 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         }
         Command::Events(options) => operator::events(&options)?,
         Command::Top(options) => top::run(&options)?,
+        Command::Trace(options) => trace::run(&options)?,
         Command::Watch(options) => watch::run(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
-        Command::Mount(options) => mount::run(options, invocation.stale)?,
+        Command::Mount(options) => mount::run(options)?,
         Command::Umount(options) => shutdown::unmount(&options.mountpoint, options.lazy)?,
         Command::Reload { mountpoint } => reload::run(&mountpoint)?,
         Command::Sync { mountpoint } => sync(&mountpoint)?,
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(options),
-        Command::Backup(command) => {
-            backup::run(&command, &invocation.restore_paths.0, &invocation.backup)?
-        }
+        Command::Backup(command) => backup::run(&command)?,
         Command::Fsck(options) => return fsck::run(&options),
         Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
-        Command::Briefcase(command) => return briefcase::run(&command, format),
-        Command::Recover(options) => Reporter::run(format, |it| recover::run(&options, it))?,
-        Command::Salvage(options) => Reporter::run(format, |it| salvage::run(&options, it))?,
+        Command::Briefcase(command) => return briefcase::run(&command),
+        Command::Recover(options) => {
+            Reporter::run(options.format, |it| recover::run(&options, it))?
+        }
+        Command::Salvage(options) => {
+            Reporter::run(options.format, |it| salvage::run(&options, it))?
+        }
         Command::ManPages { directory } => man_pages::write(&directory)?,
-        Command::Docker(command) => docker::run(command, &invocation.credentials, invocation.data)?,
-        Command::Kubernetes(command) => kubernetes::run(command, invocation.data)?,
+        Command::Docker(command) => docker::run(command, &invocation.credentials)?,
+        Command::Kubernetes(command) => kubernetes::run(command)?,
         Command::Completions { shell } => {
-            output::print(polyfs_args::completions(shell).trim_end())?
+            output::print(polyfs_command_line::completions(shell).trim_end())?
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use polyfs_args::help;
+use polyfs_command_line::help;
 
 /// Writes one page for each command.
 pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {

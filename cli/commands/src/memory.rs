@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use polyfs_args::memory_options::{MemoryOption, NODE_BYTES_MIN};
 use polyfs_cli_support::output::usage;
+use polyfs_command_line::memory_options::{MemoryOption, NODE_BYTES_MIN};
 use polyfs_runtime_tokio::{cgroup_memory_bytes, fit_heap, machine_memory_bytes};
 
 /// More would only lengthen a node's queues.
@@ -13,7 +13,7 @@ static GIVEN_BYTES: OnceLock<u64> = OnceLock::new();
 
 /// Records the process's `--memory`.
 pub(crate) fn install(option: MemoryOption) {
-    if let Some(bytes) = option.0 {
+    if let Some(bytes) = option.bytes {
         GIVEN_BYTES.get_or_init(|| bytes);
     }
 }

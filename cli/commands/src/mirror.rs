@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use polyfs_args::mirror_options::Mirror;
+use polyfs_command_line::mirror_options::Mirror;
 use polyfs_mirror_runner::MirrorConfig;
 
 use crate::{cluster, rejection};

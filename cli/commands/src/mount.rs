@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use polyfs_args::Mount;
-use polyfs_args::configuration::{PIPED, PIPED_VARIABLE};
-use polyfs_args::mount_options::MountOptions;
-use polyfs_args::stale::Stale;
 use polyfs_cli_support::signals::ShutdownSignals;
+use polyfs_command_line::Mount;
+use polyfs_command_line::configuration::{PIPED, PIPED_VARIABLE};
+use polyfs_command_line::mount_options::MountOptions;
 use polyfs_daemon::node::{JoinError, RunningNode};
 use polyfs_mount::in_process::{self, Ended, HostNode, NodeExit};
 use polyfs_mount::{ClientSettings, MountConfig};
@@ -15,7 +14,7 @@ use polyfs_runtime_tokio::Credentials;
 use crate::cluster;
 
 /// `polyfs mount`.
-pub(crate) fn run(options: Mount, Stale(is_stale): Stale) -> anyhow::Result<()> {
+pub(crate) fn run(options: Mount) -> anyhow::Result<()> {
     if polyfs_mount::background::is_child() {
         crate::logging::syslog::enable();
     }
@@ -39,7 +38,7 @@ pub(crate) fn run(options: Mount, Stale(is_stale): Stale) -> anyhow::Result<()> 
         wait: options.wait,
         worker_environment: piped.into_iter().collect(),
     };
-    match is_stale {
+    match options.stale {
         true => polyfs_mount::run_stale(config),
         false => polyfs_mount::run(&config),
     }

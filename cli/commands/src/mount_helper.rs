@@ -12,8 +12,8 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{CommandFactory as _, Parser};
-use polyfs_args::Invocation;
 use polyfs_cli_support::output;
+use polyfs_command_line::Invocation;
 use polyfs_schema::escape::escaped;
 
 const NAME: &str = "mount.polyfs";
@@ -182,7 +182,7 @@ pub(crate) fn run() -> ExitCode {
     };
     match helper.command_line() {
         Err(error) => fail(error, EXIT_USAGE),
-        Ok(words) if helper.fake => match polyfs_args::parse(words) {
+        Ok(words) if helper.fake => match polyfs_command_line::parse(words) {
             Ok(_) => ExitCode::SUCCESS,
             Err(error) => fail(error.into(), EXIT_USAGE),
         },
@@ -202,7 +202,7 @@ mod tests {
             .into_iter()
             .chain(arguments.split(' '));
         let words = Helper::try_parse_from(typed)?.command_line()?;
-        polyfs_args::parse(words.clone())?;
+        polyfs_command_line::parse(words.clone())?;
         assert_eq!(words[4], "--waypoint=a,b:1");
         Ok(words[5..words.len() - 2]
             .join(OsStr::new(" "))

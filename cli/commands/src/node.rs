@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use polyfs_args::NodeOptions;
-use polyfs_args::values;
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
+use polyfs_command_line::NodeOptions;
+use polyfs_command_line::values;
 use polyfs_daemon::node::{self, JoinConfig, JoinError, RunningNode};
 use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
 use polyfs_runtime_tokio::{Headroom, TokioRuntime};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use polyfs_args::installed::{DIRECTORY, Installed};
+use polyfs_command_line::installed::{DIRECTORY, Installed};
 use polyfs_connect::cluster::LOCAL_WAYPOINT;
 use procfs::net::TcpState;
 

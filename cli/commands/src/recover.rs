@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_args::recovery_options::Recover as Options;
 use polyfs_cli_support::progress;
+use polyfs_command_line::recovery_options::Recover as Options;
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, Inventory, Loss, Plan, Proposal, Survivors};
@@ -339,6 +339,7 @@ mod tests {
                 yes: true,
                 discard_lost_regions,
                 discard_salvageable,
+                format: Default::default(),
             };
             let allowed = [false, true].map(|it| may_discard_blocks(&options, it));
             assert_eq!(allowed, expected);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use polyfs_args::Cluster;
 use polyfs_cli_support::output;
+use polyfs_command_line::Cluster;
 use polyfs_connect::cluster::{ClusterAddress, LOCAL_WAYPOINT};
 use polyfs_net::find::{FindError, Finder};
 use polyfs_runtime_tokio::TokioRuntime;

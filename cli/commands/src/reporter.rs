@@ -1,8 +1,8 @@
 //! The output of commands that report as they work: text, or one JSON object at the end.
 
 use parking_lot::Mutex;
-use polyfs_args::output_format::OutputFormat;
 use polyfs_cli_support::output;
+use polyfs_command_line::output_format::OutputFormat;
 use serde_json::{Map, Value};
 
 /// Prints a command's text, and collects the fields of its JSON result.
@@ -23,7 +23,7 @@ impl Reporter {
         command: impl FnOnce(&Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let reporter = Self {
-            fields: (format == OutputFormat::Json).then(Mutex::default),
+            fields: format.json.then(Mutex::default),
         };
         let result = command(&reporter);
         reporter.set("done", result.is_ok());

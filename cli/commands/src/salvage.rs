@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_args::recovery_options::Salvage as Options;
 use polyfs_cli_support::{container, output, paths};
+use polyfs_command_line::recovery_options::Salvage as Options;
 use polyfs_daemon::offline::{self, SalvageSource};
 use serde_json::json;
 

@@ -2,10 +2,10 @@
 
 use polyfs_access::snapshot;
 use polyfs_access::volume;
-use polyfs_args::schedule_options::ScheduleOptions;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output;
+use polyfs_command_line::schedule_options::ScheduleOptions;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::SnapshotInfo;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! The value given to `polyfs settings set`: its conversion to the stored form, and the warning for a risky one.
 
-use polyfs_args::units;
+use polyfs_command_line::units;
 use polyfs_master::settings::{self, SettingLine, Settings, Unit};
 use polyfs_schema::escape::escaped;
 

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use polyfs_access::volume::{self, space};
-use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_cli_support::format::bytes;
+use polyfs_command_line::volume_options::Limit;
 use polyfs_schema::volume::space::VolumeSpace;
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 
@@ -14,9 +14,9 @@ use crate::cluster::ClusterAccess;
 pub(crate) async fn check(
     access: &ClusterAccess,
     name: &str,
-    limit: SnapshotLimit,
+    limit: Option<Limit>,
 ) -> Result<(), VolumeError> {
-    let SnapshotLimit::Given(wanted) = limit else {
+    let Some(Limit(wanted)) = limit else {
         return Ok(());
     };
     let Some(status) = space::status(access).await? else {
@@ -36,11 +36,11 @@ pub(crate) async fn check(
 pub(crate) async fn set(
     access: &ClusterAccess,
     volume: VolumeInfo,
-    limit: SnapshotLimit,
+    limit: Option<Limit>,
 ) -> Result<VolumeInfo, VolumeError> {
     match limit {
-        SnapshotLimit::Given(bytes) => space::set_snapshot_limit(access, &volume, bytes).await,
-        SnapshotLimit::NotGiven => Ok(volume),
+        Some(Limit(bytes)) => space::set_snapshot_limit(access, &volume, bytes).await,
+        None => Ok(volume),
     }
 }
 

@@ -5,8 +5,8 @@ use std::fs::TryLockError;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_args::NODES_MAX;
 use polyfs_cli_support::progress;
+use polyfs_command_line::NODES_MAX;
 use polyfs_connect::open_files;
 use polyfs_daemon::offline::NodeImage;
 use polyfs_runtime_tokio::database_dir::{self, DatabaseDirError};

@@ -3,8 +3,9 @@
 use std::path::{Path, absolute};
 use std::sync::OnceLock;
 
-use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output::usage;
+use polyfs_command_line::policy_flags::TagList;
+use polyfs_command_line::{Command, Node};
 use polyfs_daemon::node::RunningNode;
 use polyfs_runtime_tokio::disk_kind;
 use polyfs_supervisor::host_disks::{HOST_ROOT, host_path, resolve};
@@ -14,14 +15,14 @@ use polyfs_supervisor::tags::TagRules;
 static GIVEN: OnceLock<(String, TagRules)> = OnceLock::new();
 
 /// Checks and records the process's `--tag`.
-pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
-    let (list, disks) = (&invocation.tags.0, invocation.data.all());
-    let rules = TagRules::parse(list).map_err(|error| usage(format!("--tag: {error}")))?;
+pub(crate) fn install(tags: &TagList, command: &Command) -> anyhow::Result<()> {
+    let list = tags.rules.join(",");
+    let rules = TagRules::parse(&list).map_err(|error| usage(format!("--tag: {error}")))?;
     // Container hosts share one list, and may have different disks.
-    if matches!(invocation.command, Command::Node(Node::Run(_)))
+    if let Command::Node(Node::Run(node)) = command
         && let Some(dir) = rules
             .directories()
-            .find(|dir| !disks.iter().any(|data| is_below(data, dir)))
+            .find(|dir| !node.directories().iter().any(|data| is_below(data, dir)))
         && LocalHost::detect().is_none()
     {
         return Err(usage(format!(
@@ -29,7 +30,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             dir.display()
         )));
     }
-    GIVEN.get_or_init(|| (list.clone(), rules));
+    GIVEN.get_or_init(|| (list, rules));
     Ok(())
 }
 

@@ -2,11 +2,11 @@
 
 use anyhow::Context as _;
 use polyfs_access::security;
-use polyfs_args::CommonOptions;
-use polyfs_args::security_options::TokenCommand;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::CommonOptions;
+use polyfs_command_line::security_options::TokenCommand;
 use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use comfy_table::CellAlignment;
-use polyfs_args::Top;
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
+use polyfs_command_line::Top;
 use polyfs_schema::escape::escaped;
 use serde::Serialize;
 use serde_json::json;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_access::volume;
-use polyfs_args::volume_options::MetadataMode;
-use polyfs_args::{NODES_MAX, Up};
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
+use polyfs_command_line::volume_options::MetadataMode;
+use polyfs_command_line::{NODES_MAX, Up};
 use polyfs_connect::cluster::LOCAL_WAYPOINT;
 use polyfs_daemon::node::{self, JoinConfig, OpenedNode, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
@@ -29,6 +29,8 @@ use crate::{cluster, mount, path_checks};
 /// How long a resumed cluster may take to raise its feature level.
 const LEVEL_WAIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+const DEVELOPMENT_BUILD: &str = "this is a slower development build; for production, use `cargo run --release` or `cargo install --locked --path cli`";
 
 /// Runs until a signal or an unmount.
 pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
@@ -58,6 +60,9 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         () = end.wait() => return Ok(()),
         nodes = start_nodes(&runtime, options, addresses, data, memory_bytes) => nodes?,
     };
+    if cfg!(debug_assertions) {
+        polyfs_cli_support::output::notice(DEVELOPMENT_BUILD);
+    }
     http.attach(&nodes, &[]);
     let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
     let first = nodes.first_mut().context("there is at least one node")?;

@@ -12,16 +12,15 @@ use polyfs_access::volume;
 use polyfs_access::volume::clones::{self, CloneError, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
-use polyfs_args::CommonOptions;
-use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::{SnapshotAccess, Visibility};
-use polyfs_args::snapshot_limit::SnapshotLimit;
-use polyfs_args::volume_options::{
-    CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
-};
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::CommonOptions;
+use polyfs_command_line::policy_flags::PolicyFlags;
+use polyfs_command_line::snapshot_flags::{SnapshotFlags, Visibility};
+use polyfs_command_line::volume_options::{
+    CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
+};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::snapshot::SnapshotError;
@@ -41,7 +40,7 @@ use crate::cluster::{self, ClusterAccess};
 use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::snapshot_limit::{self, LimitWarning};
 use crate::space::{SpaceSummary, incomplete_note};
-use crate::transfer::{Failure, export, import};
+use crate::transfer::{Failure, export, import, volume_copy};
 
 /// The options and figures of all volumes that are not in their records.
 pub(crate) struct Settings {
@@ -180,20 +179,13 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
     }
 }
 
-pub(crate) fn run(
-    command: &VolumeCommand,
-    limit: SnapshotLimit,
-    dir: SnapshotAccess,
-    policy: &PolicyFlags,
-) -> anyhow::Result<()> {
+pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
     let common = match command {
         VolumeCommand::Import(options) => {
-            return report(
-                &options.create.target.common,
-                import::run(options, limit, dir, policy),
-            );
+            return report(&options.create.target.common, import::run(options));
         }
         VolumeCommand::Export(options) => return export::run(options),
+        VolumeCommand::Copy(options) => return volume_copy::run(options),
         VolumeCommand::Set {
             limits: Limits {
                 size: None,
@@ -206,8 +198,10 @@ pub(crate) fn run(
                     schedule: None,
                     erasure_after: None,
                 },
+            snapshots,
+            policy,
             ..
-        } if limit == SnapshotLimit::NotGiven && dir.0.is_none() && policy.is_empty() => {
+        } if *snapshots == SnapshotFlags::default() && policy.is_empty() => {
             return Err(usage(
                 "nothing to set: give --size, --files, --metadata, --exclusive, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
             ));
@@ -230,10 +224,7 @@ pub(crate) fn run(
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.common,
     };
-    report(
-        common,
-        cluster::block_on(execute(command, limit, dir, policy, common)),
-    )
+    report(common, cluster::block_on(execute(command, common)))
 }
 
 /// Prints a command's result, which is given as JSON and as text.
@@ -265,14 +256,12 @@ pub(crate) fn report(
 /// Returns the result as JSON and as text.
 async fn execute(
     command: &VolumeCommand,
-    limit: SnapshotLimit,
-    dir: SnapshotAccess,
-    policy: &PolicyFlags,
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
+    let SnapshotFlags { limit, visibility } = command.snapshot_flags();
     let changed = match command {
-        VolumeCommand::Import(_) | VolumeCommand::Export(_) => {
+        VolumeCommand::Import(_) | VolumeCommand::Export(_) | VolumeCommand::Copy(_) => {
             unreachable!("`run` passes these to their own modules")
         }
         VolumeCommand::List { all, .. } => {
@@ -286,23 +275,21 @@ async fn execute(
         VolumeCommand::Clone(options) => {
             check_erasure(access, &options.name, &options.modes).await?;
             snapshot_limit::check(access, &options.name, limit).await?;
-            let new =
-                snapshot_limit::set(access, clone(access, options, dir, policy).await?, limit)
-                    .await?;
+            let new = snapshot_limit::set(access, clone(access, options).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Create(options) => {
             check_erasure(access, &options.target.name, &options.modes).await?;
             snapshot_limit::check(access, &options.target.name, limit).await?;
-            let new =
-                snapshot_limit::set(access, create(access, options, dir, policy).await?, limit)
-                    .await?;
+            let new = snapshot_limit::set(access, create(access, options).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Set {
             target,
             limits,
             modes,
+            snapshots,
+            policy,
         } => {
             let found = volume::find(access, &target.name).await?;
             let found = set_policy(access, found, policy).await?;
@@ -311,7 +298,8 @@ async fn execute(
             if let Some(schedule) = &modes.schedule {
                 found = volume::schedule::set(access, &found, schedule).await?;
             }
-            let found = volume::configure(access, &found, &dir.added_to(modes.choices())).await?;
+            let found =
+                volume::configure(access, &found, &snapshots.added_to(modes.choices())).await?;
             let quota = limits.over(found.record.quota);
             match limits.size.or(limits.files) {
                 Some(_) => volume::set_quota(access, &found, quota).await?,
@@ -339,10 +327,10 @@ async fn execute(
         output::notice(&warning.to_line());
     }
     settings.warn_of_unused_erasure(&changed);
-    let note = match dir.0 {
+    let note = match visibility {
         Some(Visibility::Root) => "; .snapshots is only for root",
         Some(Visibility::Off) => "; .snapshots is off",
-        Some(_) => "; .snapshots is on",
+        Some(Visibility::On) => "; .snapshots is on",
         None => "",
     };
     Ok((
@@ -743,7 +731,7 @@ mod tests {
     fn limits_are_printed_exactly() {
         for text in ["20 GB", "32 MiB", "1500 MB", "2 TiB", "9001 B"] {
             assert_eq!(
-                super::exact_size(polyfs_args::units::size(text).unwrap()),
+                super::exact_size(polyfs_command_line::units::size(text).unwrap()),
                 text
             );
         }

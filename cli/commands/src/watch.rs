@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_access::feed::Feed;
-use polyfs_args::Watch;
 use polyfs_change_feed::{Batch, Rescan};
 use polyfs_cli_support::{output, signals};
+use polyfs_command_line::Watch;
 
 use self::cursor_file::CursorFile;
 use self::hook::Hook;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use polyfs_args::values::WAYPOINT_PORT;
-use polyfs_args::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals;
+use polyfs_command_line::values::WAYPOINT_PORT;
+use polyfs_command_line::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
 use polyfs_daemon::waypoint::{persist_tls_mode, serve};
 use polyfs_net::waypoint::ask;
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};
-use polyfs_args::{Invocation, configuration, units};
+use polyfs_command_line::{Invocation, configuration, units};
 
 /// One file may serve several commands.
 const TYPED: &[&[&str]] = &[

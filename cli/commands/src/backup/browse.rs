@@ -4,11 +4,10 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::{Dump, Ls};
 use polyfs_backup::Restore;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::backup_options::{Dump, Ls};
 use polyfs_schema::escape::escaped;
 use polyfs_transfer::{Entry, Kind};
 use serde_json::{Value, json};
@@ -134,9 +133,9 @@ fn to_json(
     })
 }
 
-pub(super) fn dump(options: &Dump, flags: &BackupFlags) -> anyhow::Result<()> {
+pub(super) fn dump(options: &Dump) -> anyhow::Result<()> {
     let path = parse_path(&options.path)?;
-    let site = Site::new(&options.location)?.limited(flags);
+    let site = Site::new(&options.location)?.limited(options.bandwidth);
     let action = format!("dump {path} from");
     let failed = |error| site.failure(&action, &error);
     let repository = site.open().map_err(failed)?;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use polyfs_args::backup_options::ChangePassphrase;
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::backup_options::ChangePassphrase;
 use serde_json::json;
 
 use super::{Outcome, Site};

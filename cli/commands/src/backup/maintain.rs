@@ -1,9 +1,9 @@
 //! `polyfs backup list`, `pin` and `prune`, which need only the target.
 
-use polyfs_args::backup_options::{Location, Pin, Prune};
 use polyfs_backup::{Error, PruneOptions, Pruned, Retention};
 use polyfs_cli_support::format::{bytes, table, utc};
 use polyfs_cli_support::output;
+use polyfs_command_line::backup_options::{Location, Pin, Prune};
 use polyfs_schema::volume::claim::is_claim_name;
 use serde_json::{Value, json};
 

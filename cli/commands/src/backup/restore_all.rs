@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use polyfs_access::volume::{self, backups};
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::Location;
-use polyfs_args::policy_flags::PolicyFlags;
 use polyfs_backup::{Error, Repository, Restore, Summary};
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_command_line::backup_options::Restore as Options;
+use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
 use polyfs_schema::volume::{VolumeError, VolumeInfo};
@@ -43,8 +42,9 @@ struct Restorer<'a> {
     is_json: bool,
 }
 
-pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
-    let site = Site::new(location)?.limited(flags);
+pub(super) fn run(options: &Options) -> Outcome {
+    let location = &options.location;
+    let site = Site::new(location)?.limited(options.bandwidth);
     let failed = |error| site.failure(ACTION, &error);
     let repository = Arc::new(site.open().map_err(failed)?);
     let listing = repository.list(None).map_err(failed)?;
@@ -62,7 +62,7 @@ pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
     cluster::block_on(async {
         let mut restorer = Restorer {
             site: &site,
-            policy: &flags.policy,
+            policy: &options.policy,
             repository: Arc::clone(&repository),
             claimed: last_holders(&listing.backups, &claims),
             access: cluster::reach(&location.common.cluster).await?,

@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use polyfs_access::volume::{self, staging};
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::ScheduleBackups;
 use polyfs_backup::{Error, PruneOptions, Repository, Retention};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::output::{self, Usage};
+use polyfs_command_line::backup_options::ScheduleBackups;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
@@ -67,8 +66,8 @@ struct Scheduler<'a> {
     has_failed: bool,
 }
 
-pub(super) fn run(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()> {
-    match schedule(options, flags) {
+pub(super) fn run(options: &ScheduleBackups) -> anyhow::Result<()> {
+    match schedule(options) {
         Err(error) if error.is::<Interrupted>() && !options.once => Ok(()),
         Err(error) if options.location.common.json => {
             print_failure_json(&error, None)?;
@@ -103,11 +102,11 @@ fn print_failure_json(error: &anyhow::Error, volume: Option<&str>) -> anyhow::Re
     output::print(&json!(report).to_string())
 }
 
-fn schedule(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()> {
-    let exclude = parse_excludes(flags)?;
+fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
+    let exclude = parse_excludes(&options.exclude.patterns)?;
     let site = Site::new(&options.location)
         .map_err(permanent)?
-        .limited(flags);
+        .limited(options.bandwidth);
     let interval = *options
         .keep
         .0
@@ -122,7 +121,7 @@ fn schedule(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()
             options,
             interval,
             site: &site,
-            verify_every: flags.verify_every,
+            verify_every: options.verify_every,
             runner,
             attempts: BTreeMap::new(),
             missing: BTreeSet::new(),

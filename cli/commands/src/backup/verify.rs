@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_args::backup_flags::BackupFlags;
-use polyfs_args::backup_options::Verify;
 use polyfs_backup::Verification;
 use polyfs_cli_support::format::bytes;
+use polyfs_command_line::backup_options::Verify;
 use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
 
@@ -13,10 +12,10 @@ use super::{Meter, Site, now};
 use crate::transfer::problems::path_text;
 use crate::volume::report;
 
-pub(super) fn run(options: &Verify, flags: &BackupFlags) -> anyhow::Result<()> {
+pub(super) fn run(options: &Verify) -> anyhow::Result<()> {
     let (location, mut complaint) = (&options.location, None);
     let result = Site::new(location).and_then(|site| {
-        let site = site.limited(flags);
+        let site = site.limited(options.bandwidth);
         let meter = Meter::new("verifying", location.common.json);
         let show = |done, total| meter.show(done, total, &String::new);
         let (id, repair) = (options.backup.as_deref(), options.repair.then(now));

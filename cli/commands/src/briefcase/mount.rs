@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use polyfs_args::briefcase_options::BriefcaseMount;
 use polyfs_briefcase::Briefcase;
 use polyfs_cli_support::{output, signals};
+use polyfs_command_line::briefcase_options::BriefcaseMount;
 use polyfs_mount::background;
 use polyfs_mount::shutdown::ShutdownSocket;
 

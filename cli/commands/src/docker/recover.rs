@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::join_all;
-use polyfs_args::{docker_options, recovery_options};
 use polyfs_cli_support::output;
+use polyfs_command_line::output_format::OutputFormat;
+use polyfs_command_line::{docker_options, recovery_options};
 use polyfs_daemon::offline;
 use polyfs_net::runtime::Net as _;
 use polyfs_recovery::{self as recovery, Inventory};
@@ -135,6 +136,7 @@ fn rebuild(
         yes: options.yes,
         discard_lost_regions: options.discard_lost_regions,
         discard_salvageable: options.discard_salvageable,
+        format: OutputFormat::default(),
     };
     let plan = recover::rebuild(&options, agreement.cluster, &Reporter::text())?;
     let cluster = plan.context("the recovery has applied no plan")?.cluster;

@@ -8,12 +8,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
-use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotAccess;
-use polyfs_args::snapshot_limit::SnapshotLimit;
-use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_command_line::transfer_options::Import;
 use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::volume::{VolumeError, VolumeInfo, check_name};
@@ -83,12 +80,7 @@ impl Sink for FileDetector<'_> {
 }
 
 /// Returns the result as JSON and as text.
-pub(crate) fn run(
-    options: &Import,
-    limit: SnapshotLimit,
-    dir: SnapshotAccess,
-    policy: &PolicyFlags,
-) -> anyhow::Result<(Value, String)> {
+pub(crate) fn run(options: &Import) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
     if path == "-" && std::io::stdin().is_terminal() {
         return Err(usage(
@@ -96,28 +88,23 @@ pub(crate) fn run(
         ));
     }
     let input = Input::open(path).map_err(|error| local_failure("read", path, &error))?;
-    cluster::block_on(execute(options, limit, dir, policy, input))
+    cluster::block_on(execute(options, input))
 }
 
-async fn execute(
-    options: &Import,
-    limit: SnapshotLimit,
-    dir: SnapshotAccess,
-    policy: &PolicyFlags,
-    input: Input,
-) -> anyhow::Result<(Value, String)> {
+async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, String)> {
     let (create, name) = (&options.create, &options.create.target.name);
     let access = &cluster::reach(&create.target.common.cluster).await?;
     check_ready(access, options).await?;
+    let limit = create.snapshots.limit;
     snapshot_limit::check(access, name, limit).await?;
     let mut signals = signals::listen()?;
     let root = owned_by_caller(create.options());
     check_name(name)?;
     let (staged, choices) = (
         staging::staged_name(name, access.runtime().random()),
-        dir.added_to(create.modes.choices()),
+        create.snapshots.added_to(create.modes.choices()),
     );
-    let policy = policy.for_new(create.modes.exclusive == Some(true));
+    let policy = create.policy.for_new(create.modes.exclusive == Some(true));
     let staged = volume::policy::create(access, &staged, &root, &choices, policy.as_ref()).await?;
     let config = Session::config(&staged.record.name, false);
     let filled = async {

@@ -4,9 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
 use polyfs_access::volume::{self, policy};
-use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotAccess;
-use polyfs_args::volume_options::{CloneVolume, Create};
+use polyfs_command_line::volume_options::{CloneVolume, Create};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 
 use super::progress_bar;
@@ -23,17 +21,16 @@ pub(crate) fn owned_by_caller(mut options: VolumeOptions) -> VolumeOptions {
 pub(super) async fn create(
     access: &ClusterAccess,
     create: &Create,
-    dir: SnapshotAccess,
-    flags: &PolicyFlags,
 ) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
+    let flags = &create.policy;
     let mut initial = flags.for_new(create.modes.exclusive == Some(true));
     match volume::find(access, name).await {
         Ok(_) => initial = None,
         Err(VolumeError::NotFound(_)) => options = owned_by_caller(options),
         Err(error) => return Err(error.into()),
     }
-    let choices = dir.added_to(create.modes.choices());
+    let choices = create.snapshots.added_to(create.modes.choices());
     let creation = async {
         let created = policy::create(access, name, &options, &choices, initial.as_ref()).await?;
         match flags.is_empty()
@@ -60,14 +57,13 @@ pub(super) async fn create(
 pub(super) async fn clone(
     access: &ClusterAccess,
     options: &CloneVolume,
-    dir: SnapshotAccess,
-    flags: &PolicyFlags,
 ) -> Result<VolumeInfo, CloneError> {
     let source = volume::find_retained(access, &options.source.0).await?;
     let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));
-    overrides.choices = dir.added_to(options.modes.choices());
+    overrides.choices = options.snapshots.added_to(options.modes.choices());
+    let flags = &options.policy;
     if !flags.is_empty() {
         let settings = volume::settings(access)
             .await?

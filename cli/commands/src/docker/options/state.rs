@@ -4,10 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use clap::{FromArgMatches as _, Subcommand as _};
-use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotAccess;
-use polyfs_args::snapshot_limit::SnapshotLimit;
-use polyfs_args::volume_options::{Create, VolumeCommand};
+use polyfs_command_line::volume_options::{Create, VolumeCommand};
 use polyfs_schema::host::UnappliedCause;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::schedule::Schedule;
@@ -55,18 +52,13 @@ impl VolumeState {
             "files" => new.quota.files = given.files,
             _ => {}
         }
-        let snapshot_dir = SnapshotAccess::from_arg_matches(matches).ok()?;
         new.settings = new
             .settings
-            .with_all(&snapshot_dir.added_to(modes.choices()));
+            .with_all(&create.snapshots.added_to(modes.choices()));
         new.schedule = modes.schedule.unwrap_or(new.schedule);
         new.erasure_after = modes.erasure_after.map_or(new.erasure_after, |it| it.0);
-        if let SnapshotLimit::Given(limit) = SnapshotLimit::from_arg_matches(matches).ok()? {
-            new.snapshot_limit = limit;
-        }
-        new.policy = PolicyFlags::from_arg_matches(matches)
-            .ok()?
-            .over(new.policy);
+        new.snapshot_limit = create.snapshots.limit.map_or(new.snapshot_limit, |it| it.0);
+        new.policy = create.policy.over(new.policy);
         if let Some((uid, gid, mode)) = &mut new.root {
             *uid = given.uid.unwrap_or(*uid);
             *gid = given.gid.unwrap_or(*gid);

@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use crate::extra_commands::Parsed;
-use crate::extra_flag::{selected, selected_command, value};
 use crate::node_names::HostAndPort;
 use crate::values;
 
@@ -53,14 +51,6 @@ impl Installed {
         })
     }
 
-    /// Like [`parse_any`](crate::parse_any), with these settings below all others.
-    ///
-    /// # Errors
-    /// If the command line is invalid.
-    pub fn parse(&self, typed: Vec<OsString>) -> Result<Parsed, clap::Error> {
-        crate::parse_with(typed, crate::help::command, Some(self))
-    }
-
     /// Whether `HOST:PORT` is one of its waypoints. Names are not resolved.
     pub fn has_waypoint(&self, address: &str) -> bool {
         let wanted = HostAndPort::parse(address);
@@ -69,18 +59,18 @@ impl Installed {
             .any(|it| HostAndPort::parse(it) == wanted)
     }
 
-    /// The flags to add to a parsed command line. The secret is only for these waypoints.
+    /// The flags to add to the selected subcommand. The secret is only for these waypoints.
     pub(crate) fn missing_flags(
         &self,
-        root: &clap::Command,
+        command: &clap::Command,
         matches: &ArgMatches,
     ) -> Vec<OsString> {
-        if !is_admin_command(root, matches) {
+        if !is_admin_command(command) {
             return Vec::new();
         }
-        let matches = selected(matches);
         let named = Vec::from_iter(matches.get_many::<String>("waypoint").into_iter().flatten());
-        if value::<String>(matches, "node").is_some()
+        // `waypoint forget` has no --node.
+        if matches.try_contains_id("node").unwrap_or(false)
             || !named.iter().all(|it| self.has_waypoint(it))
         {
             return Vec::new();
@@ -89,10 +79,9 @@ impl Installed {
         if named.is_empty() {
             flags.push(format!("--waypoint={}", self.waypoints.join(",")).into());
         }
-        let has = |id| value::<PathBuf>(matches, id).is_some();
         if let Some(secret) = &self.secret_file
-            && !has("secret_file")
-            && !has("token_file")
+            && !matches.contains_id("secret_file")
+            && !matches.contains_id("token_file")
         {
             flags.extend(["--secret-file".into(), secret.into()]);
             let source = matches.value_source("allow_plaintext");
@@ -105,8 +94,7 @@ impl Installed {
 }
 
 /// Nodes, agents and mounts never take another unit's settings.
-fn is_admin_command(root: &clap::Command, matches: &ArgMatches) -> bool {
-    let command = selected_command(root, matches);
+fn is_admin_command(command: &clap::Command) -> bool {
     !matches!(command.get_name(), "node" | "agent" | "mount")
         && command.get_arguments().any(|it| it.get_id() == "waypoint")
 }
@@ -238,7 +226,8 @@ mod tests {
         ] {
             let words = format!("polyfs {line}");
             let matches = root.try_get_matches_from_mut(words.split(' ')).unwrap();
-            let flags = installed.missing_flags(&root, &matches);
+            let (command, matches) = crate::parsing::selected(&root, &matches);
+            let flags = installed.missing_flags(command, matches);
             assert_eq!(flags.join(" ".as_ref()), added, "{line}");
         }
     }
