@@ -130,6 +130,14 @@ impl Api {
         api
     }
 
+    /// Removes the paths and features of an internal package. The items that other crates re-export keep those paths.
+    pub(super) fn exclude(&mut self, package: &str) {
+        let library = package.replace('-', "_");
+        self.paths
+            .retain(|(path, _), _| path.split("::").next() != Some(library.as_str()));
+        self.features.remove(package);
+    }
+
     pub(super) fn item(&self, id: ItemId) -> &Item {
         &self.crates[id.krate].index[&id.id]
     }

@@ -48,6 +48,8 @@ struct Package {
     name: String,
     features: BTreeMap<String, Vec<String>>,
     targets: Vec<Target>,
+    /// The manifest's `[package.metadata]`, or null.
+    metadata: serde_json::Value,
 }
 
 #[derive(Deserialize)]
@@ -182,7 +184,14 @@ fn load(directory: &Path) -> Result<Api> {
     let metadata = Metadata::read(directory)?;
     let files = metadata.libraries().map(|(_, file)| directory.join(file));
     let crates = files.map(|file| read_crate(&file)).collect::<Result<_>>()?;
-    Ok(Api::new(crates, metadata.features()))
+    let mut api = Api::new(crates, metadata.features());
+    // Each commit's own manifest decides, so a released package cannot become internal.
+    for package in &metadata.packages {
+        if package.metadata["internal"] == true {
+            api.exclude(&package.name);
+        }
+    }
+    Ok(api)
 }
 
 /// The version of the format of a crate's description.

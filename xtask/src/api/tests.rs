@@ -237,3 +237,20 @@ fn a_removed_feature_is_found() {
         ["feature-removed: package/a"]
     );
 }
+
+#[test]
+fn only_the_re_exports_of_an_internal_package_are_compared() {
+    let side = |field: &str| {
+        let source = format!("pub struct Own(pub {field}); pub struct Shared {{ pub a: {field} }}");
+        let mut api = api(&[("a_b", &source), ("facade", "pub use a_b::Shared;")])?;
+        api.exclude("a-b");
+        Some(api)
+    };
+    let (Some(old), Some(new)) = (side("u8"), side("u16")) else {
+        return;
+    };
+    assert_eq!(
+        differences(&old, &new),
+        ["type-changed: facade::Shared.a: `u8` became `u16`"]
+    );
+}
