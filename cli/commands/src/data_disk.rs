@@ -136,7 +136,7 @@ fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyho
     if let Some(record) = record.filter(|_| !["tmpfs", "ramfs", "overlay"].contains(&kind.as_str()))
         && let Err(error) = save(root, &reach(&record), &mounted)
     {
-        tracing::debug!(%error, "cannot record the data directory's mount point");
+        polyfs_log::debug!(%error, "cannot record the data directory's mount point");
     }
     Ok(())
 }

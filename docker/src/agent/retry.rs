@@ -166,7 +166,7 @@ impl Starter {
         let mut tasks = BTreeMap::new();
         loop {
             if let Err(error) = self.scan(&mut tasks).await {
-                tracing::debug!("cannot look for stopped containers: {error:#}");
+                polyfs_log::debug!("cannot look for stopped containers: {error:#}");
             }
             sleep(SCAN_INTERVAL).await;
         }
@@ -215,7 +215,7 @@ impl Starter {
     /// Also ends while the engine, the plugin or the cluster is unavailable. The next scan then begins again.
     async fn retry(self, id: String, volumes: Vec<String>) {
         if let Err(error) = self.start(&id, &volumes).await {
-            tracing::debug!(container = id, "cannot start the container yet: {error:#}");
+            polyfs_log::debug!(container = id, "cannot start the container yet: {error:#}");
         }
     }
 

@@ -126,7 +126,7 @@ impl PeerPath {
         let before = meter.rate(now);
         meter.acknowledged(now, self.peer.node, bytes as u64, is_congested);
         if meter.rate(now) != before {
-            tracing::debug!(bytes_per_second = ?meter.rate(now), "uplink estimate changed");
+            polyfs_log::debug!(bytes_per_second = ?meter.rate(now), "uplink estimate changed");
         }
     }
 
@@ -136,7 +136,7 @@ impl PeerPath {
         let was_full = meter.rate_if_full(now).is_some();
         meter.acknowledged(now, bytes as u64, transit);
         if !was_full && let Some(bytes_per_second) = meter.rate_if_full(now) {
-            tracing::debug!(bytes_per_second, "uplink is full");
+            polyfs_log::debug!(bytes_per_second, "uplink is full");
         }
     }
 

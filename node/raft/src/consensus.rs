@@ -190,10 +190,10 @@ impl<R: Runtime> Consensus<R> {
                 current.raft = Arc::new(raft);
                 match led {
                     true => {
-                        tracing::debug!(name: LogEvent::LeaderResumed.name(), log = ?self.parts.log, "hibernated leader resumed")
+                        polyfs_log::debug!(name: LogEvent::LeaderResumed.name(), log = ?self.parts.log, "hibernated leader resumed")
                     }
                     false => {
-                        tracing::debug!(name: LogEvent::FollowerResumed.name(), log = ?self.parts.log, "hibernated follower resumed")
+                        polyfs_log::debug!(name: LogEvent::FollowerResumed.name(), log = ?self.parts.log, "hibernated follower resumed")
                     }
                 }
             }

@@ -64,7 +64,7 @@ async fn drive<R: Runtime>(
                 // A transfer to the leader itself only ends openraft's lease here. Nothing is sent, and no vote is marked as a transfer.
                 let waiver = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
                 raft.handle_transfer_leader(waiver).await.ok()?.ok()?;
-                tracing::debug!(name: LogEvent::LeaderLeaseWaived.name(), group = %replica.group(), "the leader's process seems to have exited");
+                polyfs_log::debug!(name: LogEvent::LeaderLeaseWaived.name(), group = %replica.group(), "the leader's process seems to have exited");
                 Input::Waived {
                     voters: voters(replica),
                 }

@@ -125,6 +125,19 @@ impl<'ast> Visit<'ast> for Functions<'_> {
         visit::visit_trait_item_fn(self, item);
     }
 
+    fn visit_macro(&mut self, call: &'ast syn::Macro) {
+        let words = Vec::from_iter(call.path.segments.iter().map(|it| it.ident.to_string()));
+        if let [path @ .., level] = words.as_slice()
+            && matches!(level.as_str(), "debug" | "trace")
+            && path == ["tracing"]
+        {
+            self.findings.push(self.source.at(
+                call.span().start().line,
+                format!("the binary omits this event: use polyfs_log::{level}!"),
+            ));
+        }
+    }
+
     fn visit_item_mod(&mut self, item: &'ast syn::ItemMod) {
         let name = item.ident.to_string();
         if item.content.is_some() && EMPTY_NAMES.contains(&name.as_str()) {
@@ -156,6 +169,15 @@ mod tests {
             "//! Owns.\nfn long() {{\n{}}}\n",
             "    ();\n".repeat(lines - 2)
         )
+    }
+
+    #[test]
+    fn an_event_that_is_compiled_out_is_reported() {
+        let text =
+            "//! A.\nfn a() { tracing::debug!(1); tracing::info!(1); polyfs_log::debug!(1); }";
+        let found = findings("a/src/lib.rs", text, "");
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].contains("use polyfs_log::debug!"));
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl<R: Runtime> ChainLink<R> {
             }
         };
         if bytes >= PAYLOAD_BYTES_MIN {
-            tracing::debug!(ends = ?self.network.ends, last, bytes, ?source, "routed an append");
+            polyfs_log::debug!(ends = ?self.network.ends, last, bytes, ?source, "routed an append");
         }
         self.deferred_since = None;
         let mut progress = self.progress.lock();
@@ -330,7 +330,7 @@ impl<R: Runtime> ChainLink<R> {
 
     /// Stops using a follower as a forwarder for a while.
     pub(super) fn suspend(&self, replica: ReplicaId) {
-        tracing::debug!(group = %self.network.ends.group, %replica, "suspending a forwarder");
+        polyfs_log::debug!(group = %self.network.ends.group, %replica, "suspending a forwarder");
         let (now, mut chain) = (self.now(), self.network.chain.lock());
         chain.suspended.retain(|_, end| *end > now);
         chain.suspended.insert(replica, now + SUSPENSION);

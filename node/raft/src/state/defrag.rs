@@ -62,7 +62,7 @@ impl DefragPacer {
                     .await?
                 {
                     state.mark_changed();
-                    tracing::debug!("rewrote a fragmented chunk");
+                    polyfs_log::debug!("rewrote a fragmented chunk");
                 }
             }
         }

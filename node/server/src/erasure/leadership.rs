@@ -107,7 +107,7 @@ impl<R: Runtime> Leadership<R> {
         match R::Async::timeout(COMMIT_DEADLINE, response).await.ok() {
             Some(Ok(Reply::Answer(Answer::Data(Ok(DataReply::Erasure(reply)))))) => Some(reply),
             response => {
-                tracing::debug!(group = %self.id, ?response, "cannot commit an erasure entry");
+                polyfs_log::debug!(group = %self.id, ?response, "cannot commit an erasure entry");
                 None
             }
         }

@@ -93,7 +93,7 @@ impl<R: Runtime> LedRegion<R> {
         self.schedule
             .scanned(self.now().mono, roster, index, &survey);
         let (tasks, missing) = (survey.tasks.len(), self.schedule.missing().len());
-        tracing::debug!(%group, tasks, missing, shards = ?survey.report.shards, "scanned sealed blocks");
+        polyfs_log::debug!(%group, tasks, missing, shards = ?survey.report.shards, "scanned sealed blocks");
         self.leader.node.seal_exchange.publish(group, survey.report);
         Some(survey.tasks)
     }

@@ -25,7 +25,7 @@ pub(super) async fn run<R: Runtime>(leader: &Leadership<R>, task: Task) -> (Outc
             rewrite(leader, blocks, placement).await,
         ),
     };
-    tracing::debug!(group = %leader.id, kind, blocks, ?changed, "erasure task ended");
+    polyfs_log::debug!(group = %leader.id, kind, blocks, ?changed, "erasure task ended");
     let outcome = match changed {
         None => Outcome::Failed,
         Some(1..) if blocks > 0 => Outcome::Progressed,
@@ -121,7 +121,7 @@ async fn store<R: Runtime>(
     let results = join_all(puts).await;
     for (result, (shard, node)) in results.into_iter().zip(targets) {
         if let Err(error) = result {
-            tracing::debug!(?shard, %node, %error, "cannot send a shard");
+            polyfs_log::debug!(?shard, %node, %error, "cannot send a shard");
             return None;
         }
     }
@@ -136,7 +136,7 @@ async fn fetch<R: Runtime>(
     let router = &leader.node.router;
     let block = router.shards().fetch_block(chunk, layout).await;
     block
-        .inspect_err(|error| tracing::debug!(?chunk, %error, "cannot read a block to repair it"))
+        .inspect_err(|error| polyfs_log::debug!(?chunk, %error, "cannot read a block to repair it"))
         .ok()
 }
 

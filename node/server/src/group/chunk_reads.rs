@@ -73,7 +73,7 @@ fn read_directly<R: Runtime>(
         .state()
         .serve_read(pending.rights, &pending.request)?;
     if !replica.is_leader() {
-        tracing::debug!(name: LogEvent::FollowerRead.name(), group = %replica.group(), "follower served a read");
+        polyfs_log::debug!(name: LogEvent::FollowerRead.name(), group = %replica.group(), "follower served a read");
     }
     Some(found)
 }

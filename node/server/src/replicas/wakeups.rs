@@ -65,7 +65,7 @@ pub(crate) async fn run<R: Runtime>(context: Arc<Context<R>>, groups: Arc<Groups
         );
         for (id, reason) in ready {
             if let Some(group) = groups.group(id) {
-                tracing::debug!(group = %id, ?reason, "paced wake-up");
+                polyfs_log::debug!(group = %id, ?reason, "paced wake-up");
                 group.replica().wake_for(reason);
             }
         }

@@ -76,7 +76,7 @@ pub(crate) fn list<D: Dir>(
 
 /// Classifies a failed read. An unreadable sector counts as damage, so that the shard is replaced.
 pub(super) fn read_error(error: StoreError) -> ShardError {
-    tracing::debug!(%error, "cannot read a shard");
+    polyfs_log::debug!(%error, "cannot read a shard");
     match error {
         StoreError::Corrupt { .. } | StoreError::Decode(_) | StoreError::Disk(_) => {
             ShardError::Damaged
