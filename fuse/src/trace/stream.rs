@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::sockopt::PeerCredentials;
-use nix::sys::socket::{MsgFlags, getsockopt, recv};
+use nix::sys::socket::{MsgFlags, UnixCredentials, getsockopt, recv};
 use nix::unistd::geteuid;
 use polyfs_schema::time::Instant;
 
@@ -23,6 +23,8 @@ const SAMPLES_MAX: usize = 32;
 /// A running call is first reported at this age, or at the reader's threshold if that is higher.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 const STUCK_REPEAT_SECONDS: u64 = 10;
+/// Stands for every user that a user namespace does not map.
+const OVERFLOW_UID: u32 = 65_534;
 
 /// The owner of a mount's running calls.
 pub(crate) trait CallSource: Send + Sync {
@@ -39,8 +41,7 @@ impl TraceServer {
     /// # Errors
     /// If the reader has gone, or no thread can be started.
     pub fn serve(&self, mut socket: UnixStream) -> io::Result<()> {
-        let user = getsockopt(&socket, PeerCredentials)?.uid();
-        if user != 0 && user != geteuid().as_raw() {
+        if !may_trace(getsockopt(&socket, PeerCredentials)?) {
             // This fits into the socket's buffer.
             return socket.write_all(&Message::Denied.encode());
         }
@@ -52,6 +53,28 @@ impl TraceServer {
         };
         polyfs_threads::spawn("polyfs-trace", work).map(drop)
     }
+}
+
+fn may_trace(peer: UnixCredentials) -> bool {
+    let own = geteuid().as_raw();
+    let is_owner = peer.uid() == own && own != OVERFLOW_UID;
+    // A container with host networking reaches the socket, but its users are not the host's. PID 0 is a process outside
+    // our PID namespace, as on the host of a container that mounts.
+    let is_contained = peer.pid() != 0
+        && match namespace_depth(&peer.pid().to_string()) {
+            Some(depth) => Some(depth) > namespace_depth("self"),
+            // The peer has exited, or `hidepid` hides it from an ordinary user.
+            None => own == 0,
+        };
+    (peer.uid() == 0 || is_owner) && !is_contained
+}
+
+/// The number of nested PID namespaces that contain a process.
+fn namespace_depth(process: &str) -> Option<usize> {
+    let status = std::fs::read(format!("/proc/{process}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let pids = status.lines().find_map(|it| it.strip_prefix("NSpid:"));
+    Some(pids.map_or(1, |it| it.split_whitespace().count()))
 }
 
 fn stream(source: &dyn CallSource, mut socket: &UnixStream) -> io::Result<()> {

@@ -10,6 +10,8 @@ use super::record::CallRecord;
 
 const READERS_MAX: usize = 8;
 const QUEUED_MAX: usize = 4096;
+/// Bounds the memory of calls with very long paths.
+const QUEUED_PATH_BYTES_MAX: usize = 2 << 20;
 
 /// The calls that a reader has yet to receive.
 #[derive(Default)]
@@ -17,6 +19,19 @@ pub(super) struct Backlog {
     pub(super) calls: Vec<CallRecord>,
     /// The number of later calls that did not fit.
     pub(super) dropped: u64,
+    path_bytes: usize,
+}
+
+impl Backlog {
+    fn has_space(&self) -> bool {
+        self.calls.len() < QUEUED_MAX && self.path_bytes < QUEUED_PATH_BYTES_MAX
+    }
+
+    fn push(&mut self, call: CallRecord) {
+        let paths = [&call.path, &call.path_base64, &call.to, &call.to_base64];
+        self.path_bytes += paths.into_iter().flatten().map(String::len).sum::<usize>();
+        self.calls.push(call);
+    }
 }
 
 struct Queue {
@@ -57,9 +72,9 @@ impl Subscribers {
     pub(super) fn publish(&self, duration: Duration, record: &dyn Fn() -> CallRecord) {
         let queues = self.queues.lock().clone();
         for queue in queues.iter().filter(|it| duration >= it.threshold) {
-            let has_space = queue.backlog.lock().calls.len() < QUEUED_MAX;
+            let has_space = queue.backlog.lock().has_space();
             match has_space.then(record) {
-                Some(record) => queue.backlog.lock().calls.push(record),
+                Some(record) => queue.backlog.lock().push(record),
                 None => queue.backlog.lock().dropped += 1,
             }
             queue.filled.notify_one();
@@ -111,6 +126,21 @@ mod tests {
             [(QUEUED_MAX, 2), (1, 0)]
         );
         assert!(all.is_empty());
+    }
+
+    #[test]
+    fn long_paths_fill_a_queue_sooner() {
+        let all = Subscribers::default();
+        let reader = all.subscribe(Duration::ZERO).unwrap();
+        let record = || CallRecord {
+            path: Some("x".repeat(QUEUED_PATH_BYTES_MAX / 32)),
+            ..CallRecord::default()
+        };
+        for _ in 0..40 {
+            all.publish(Duration::ZERO, &record);
+        }
+        let backlog = reader.take(Duration::ZERO);
+        assert_eq!((backlog.calls.len(), backlog.dropped), (32, 8));
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub enum TraceError {
     #[error("the mount's process did not respond; it may be paused, or unable to start a thread")]
     NoResponse,
     /// See [`Message::Denied`].
-    #[error("only root and the user who mounted it may trace it")]
+    #[error("only root and the user who mounted it may trace it, and not from another container")]
     Denied,
     /// See [`Message::Busy`].
     #[error("too many traces of this mount are running; stop one of them")]

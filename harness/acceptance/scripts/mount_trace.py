@@ -77,6 +77,12 @@ def expect(**fields: object) -> Any:
     return events(**fields)[0]
 
 
+def refused_in_container(point: Path) -> None:
+    command = ["unshare", "--pid", "--kill-child", POLYFS, "trace", str(point)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1 and "not from another container" in done.stderr, done
+
+
 def refused(path: Path, message: str, user: int = 0) -> None:
     # Another user may be unable to reach the binary by its path.
     with open(POLYFS, "rb") as binary:
@@ -184,6 +190,7 @@ def main() -> None:
         reload_and_unmount(point)
     with mounted("patient", "--timeout", "never", "--log", "trace") as point:
         refused(point, "only root and the user who mounted it", NOBODY)
+        refused_in_container(point)
         for check in [fields_and_log, odd_names, stopped_reader, lock_wait, outage]:
             check(point)
 
