@@ -30,7 +30,7 @@ pub(super) const MILLION: TestCase = TestCase {
 /// Many regions.
 pub(super) const REGIONS: TestCase = TestCase {
     id: "many-regions",
-    title: "1,000 idle regions on three nodes, mounted, use 600 MB at most, and wake, also without a node; prints CPU use and failover time",
+    title: "1,000 idle regions on three nodes, mounted, use 600 MB at most, and wake, within 3 s without a node; prints CPU use",
     requires: Requires::Mount,
     packages: up::PACKAGES,
     limit: Duration::from_secs(2400),
@@ -74,6 +74,8 @@ const DIRECTORIES: u64 = 1_000;
 const IN_EACH: u64 = 1_000;
 const SMALL_BYTES: u64 = 100;
 
+/// The last tenth's rate, as a share of a new cluster's on the same machine at the same time.
+const RATE_PERCENT_MIN: f64 = 80.0;
 /// Of two clusters that are compared. Few, for what one has put off it does in the other's turn.
 const TURNS: u64 = 4;
 const NODE_BYTES_MAX: u64 = 400_000_000;
@@ -140,7 +142,7 @@ fn fill_big(context: &Context, point: &Path, findings: &mut Findings) -> Result<
         "{IN_ONE_DIRECTORY} files at {rates:.0?} a second: at last {percent:.0}% of a new cluster's {beginning:.0} \
          in the same minutes, {plain:.0}% of at first"
     );
-    findings.benchmark(text);
+    findings.check(percent >= RATE_PERCENT_MIN, text);
     Ok(())
 }
 
@@ -223,6 +225,8 @@ const HIBERNATION_DELAY: Duration = Duration::from_secs(40);
 const WATCHED: Duration = Duration::from_secs(60);
 /// The resident memory of all nodes together.
 const IDLE_BYTES_MAX: u64 = 600_000_000;
+/// The README guarantees it.
+const GAP_MAX: Duration = Duration::from_secs(3);
 
 /// One more batch of files.
 fn extend(files: &mut Files, point: &Path) -> Result<()> {
@@ -280,7 +284,7 @@ fn regions(context: &Context) -> Result<Measurement> {
     let gap = wake_without_one(&mut cluster, &mut files, &mount.point);
     let (gap, led) = gap.context("after a node was killed while all was quiet")?;
     let text = format!("longest gap {gap:.2?} after the quiet leader of {led} was killed");
-    findings.benchmark(text);
+    findings.check(gap <= GAP_MAX, text);
     mount.stop()?;
     cluster.fsck()?;
     let count = usize::try_from(status.region_count())?;
