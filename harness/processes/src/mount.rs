@@ -60,7 +60,8 @@ impl Mount {
         Self::start_within(name, command, point, logs, START_LIMIT)
     }
 
-    pub(crate) fn start_within(
+    /// Like [`Self::start`], with another time limit.
+    pub fn start_within(
         name: &str,
         command: &mut std::process::Command,
         point: &Path,

@@ -26,7 +26,10 @@ pub(super) const FLAGS: [&str; 4] = [
     "--cap-lints=allow",
 ];
 /// Gives every tree the same profile, so that they share their dependencies.
-const PROFILE: [&str; 4] = [
+const PROFILE: [&str; 7] = [
+    "profile.dev.codegen-units=16",
+    r#"profile.dev.lto="off""#,
+    r#"profile.dev.package."*".debug-assertions=false"#,
     "profile.dev.opt-level=0",
     "profile.dev.debug=false",
     r#"profile.dev.package."*".opt-level=0"#,

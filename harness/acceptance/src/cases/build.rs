@@ -39,7 +39,7 @@ pub(super) const WRONG_ARGUMENT: TestCase = TestCase {
 };
 
 /// What README.md tells a newcomer to run; here at another mount point.
-const FIRST_COMMAND: &str = "cargo run --release -- up /mnt/polyfs";
+const FIRST_COMMAND: &str = "cargo run -- up /mnt/polyfs";
 
 /// Builds HEAD from a fresh clone and runs it; in a work tree that *is* a clean checkout, right there, sharing its build.
 fn clean(context: &Context) -> Result<Measurement> {
@@ -58,13 +58,13 @@ fn clean(context: &Context) -> Result<Measurement> {
         clone
     };
     let readme = std::fs::read_to_string(tree.join("README.md"))?;
-    for command in [FIRST_COMMAND, "cargo test --workspace"] {
+    for command in [FIRST_COMMAND, "cargo test"] {
         ensure!(readme.contains(command), "README.md has no `{command}`");
     }
     let cargo = |arguments: &[&str]| {
         let mut command = process::command("cargo");
         command
-            .args(["run", "--release", "--quiet", "--"])
+            .args(["run", "--quiet", "--"])
             .args(arguments)
             .env("CARGO_TARGET_DIR", &context.target)
             .current_dir(&tree);
@@ -85,7 +85,7 @@ fn clean(context: &Context) -> Result<Measurement> {
     ensure!(std::fs::read(point.join("first"))? == b"written");
     mount.stop()?;
     let place = if pristine {
-        "in this checkout, sharing the build of the binary under test"
+        "in this checkout, sharing its build"
     } else {
         "in a clone, dependencies cached"
     };
