@@ -119,7 +119,7 @@ pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(&text) {
         Ok(duration) if duration <= DURATION_MAX => Ok(duration),
         Ok(_) => Err(TOO_LARGE.into()),
-        Err(_) => Err("write a duration in s, m, h or d, such as 20s, 90min or 1h30m".into()),
+        Err(_) => Err("write a duration in ms, s, m, h or d, such as 20s, 90min or 1h30m".into()),
     }
 }
 

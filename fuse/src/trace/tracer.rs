@@ -79,6 +79,7 @@ impl Tracer {
                 operation = call.operation.name,
                 path = record.path.as_deref(),
                 pid = record.pid,
+                process = record.process.as_deref(),
                 "call failed with EIO: {cause}"
             );
         }

@@ -90,7 +90,7 @@ impl Summary {
             ]);
         }
         let (calls, dropped) = (self.calls(), self.dropped);
-        format!("\n{table}\ncalls: {calls} shown, {dropped} dropped")
+        format!("\n{table}\nfinished calls: {calls} shown, {dropped} dropped")
     }
 }
 
