@@ -141,7 +141,7 @@ def stopped_reader(point: Path) -> None:
         expect(event="dropped")
     dropped = expect(event="summary")["dropped"]
     assert len(events(event="call", operation="write")) + dropped >= writes
-    print(dropped)
+    print(f"dropped {dropped}")
 
 
 def lock_wait(point: Path) -> None:
@@ -160,7 +160,7 @@ def outage(point: Path) -> None:
     with mounted("impatient", "--timeout", "5s") as impatient, paused(NODE):
         stuck = subprocess.Popen(["mkdir", point / "late"])
         with trace(impatient, "--json"):
-            failing = subprocess.Popen(["mkdir", impatient / "never"])
+            failing = subprocess.Popen(["mkdir", impatient / "never"], stderr=subprocess.DEVNULL)
             expect(pid=failing.pid, result="EIO", cause="timed-out")
             assert failing.wait(60) == 1
         log = impatient.with_suffix(".log").read_text()
@@ -173,12 +173,12 @@ def outage(point: Path) -> None:
 
 def reload_and_unmount(point: Path) -> None:
     with trace(point, "--json") as process:
-        subprocess.run([POLYFS, "reload", point], stdout=sys.stderr, check=True)
+        subprocess.run([POLYFS, "reload", point], stdout=subprocess.DEVNULL, check=True)
         wait_for(lambda: ERR.read_text().count("tracing") == 2)
         expect(event="gap")
         (point / "reloaded").mkdir()
         expect(operation="mkdir", path="reloaded")
-        subprocess.run([POLYFS, "umount", point], stdout=sys.stderr, check=True)
+        subprocess.run([POLYFS, "umount", point], stdout=subprocess.DEVNULL, check=True)
         process.wait(60)
     assert "unmounted" in ERR.read_text() and events(event="summary")
 

@@ -25,7 +25,7 @@ const ACKS_LIMIT: Duration = Duration::from_secs(120);
 /// Both loops run until the file $1 exists. $2 is copied along with xtask, $3 is the repository, $4 the destination, and
 /// $5 that destination on the other mount, which verifies it.
 const COPIES: &str = r#"mkdir "$4"; cd "$4"; n=0; while [ ! -e "$1" ]; do
-    mkdir copy; cp -a "$2" "$3/xtask" copy; diff -r "$2" "$5/copy/${2##*/}"
+    mkdir copy; cp -a "$2" "$3/xtask" copy; diff -r --no-dereference "$2" "$5/copy/${2##*/}"
     diff -r --no-dereference "$3/xtask" "$5/copy/xtask"
     rm -r copy; n=$((n+1)); echo "copy $n"; done; echo "copies done""#;
 const CLONES: &str = r#"mkdir "$4"; cd "$4"; n=0; while [ ! -e "$1" ]; do

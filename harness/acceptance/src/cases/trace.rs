@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use super::cluster::Cluster;
 use super::{Context, Measurement, Requires, TestCase};
@@ -32,8 +32,9 @@ fn run(context: &Context) -> Result<Measurement> {
     ];
     let script = r#"POLYFS_WAYPOINT=$1 python3 mount_trace.py "${@:2}""#;
     let output = context.bash("trace", script, &arguments, LIMIT)?;
+    let dropped = output.lines().find_map(|it| it.strip_prefix("dropped "));
     Ok(Measurement::new(
-        output.trim().parse()?,
+        dropped.context("the script printed no count")?.parse()?,
         "calls",
         "dropped for a stopped reader",
     ))
