@@ -41,11 +41,13 @@ type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
 pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
-    /// Boxed, so that the server is `Unpin` with any runtime.
-    admission: Box<Admission<R>>,
+    admission: Admission<R>,
     /// Open append streams, by connection and stream.
     streams: Mutex<SortedMap<(u64, u64), AppendStream<R>>>,
 }
+
+// No field is pinned, so this need not depend on the runtime.
+impl<R: Runtime> Unpin for Server<R> {}
 
 impl<R: Runtime> Server<R> {
     /// The server of `node`.
@@ -54,7 +56,7 @@ impl<R: Runtime> Server<R> {
         let limit = node.parts.context.log().memory().request_bytes();
         Self {
             gateway: node.parts.gateway(),
-            admission: Box::new(Admission::new(node.runtime().clone(), limit)),
+            admission: Admission::new(node.runtime().clone(), limit),
             node,
             streams: Mutex::default(),
         }
