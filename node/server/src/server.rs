@@ -36,18 +36,17 @@ use crate::rollback::quarantine;
 
 /// From its first forwarded append on, a stream passes through a fetcher.
 type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
+type AppendStreams<R> = SortedMap<(u64, u64), AppendStream<R>>;
 
 /// The handler of a node's incoming messages.
 pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
-    admission: Admission<R>,
-    /// Open append streams, by connection and stream.
-    streams: Mutex<SortedMap<(u64, u64), AppendStream<R>>>,
+    /// Boxed, so that the server is `Unpin` with any runtime.
+    admission: Box<Admission<R>>,
+    /// Open append streams, by connection and stream. Boxed for the same reason.
+    streams: Box<Mutex<AppendStreams<R>>>,
 }
-
-// No field is pinned, so this need not depend on the runtime.
-impl<R: Runtime> Unpin for Server<R> {}
 
 impl<R: Runtime> Server<R> {
     /// The server of `node`.
@@ -56,9 +55,9 @@ impl<R: Runtime> Server<R> {
         let limit = node.parts.context.log().memory().request_bytes();
         Self {
             gateway: node.parts.gateway(),
-            admission: Admission::new(node.runtime().clone(), limit),
+            admission: Box::new(Admission::new(node.runtime().clone(), limit)),
             node,
-            streams: Mutex::default(),
+            streams: Box::default(),
         }
     }
 
