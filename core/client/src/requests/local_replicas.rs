@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A node is avoided this long after a read has timed out there.
 const UNRESPONSIVE_PAUSE: Duration = Duration::from_secs(30);
 
-/// A read that was sent to a local follower.
+/// A read that was sent to a follower: a local one, or any if the leader is slow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalRead {
     pub(super) message: MessageId,
@@ -54,18 +54,28 @@ impl LocalReplicas {
         line: &RegionLine,
         position: Option<LogPosition>,
     ) -> Option<NodeId> {
-        if position.is_some_and(|at| (at.group, at.epoch) != (line.group, line.epoch))
-            || line.leader.is_some_and(|node| self.nodes.contains(&node))
+        if line.leader.is_some_and(|node| self.nodes.contains(&node)) {
+            return None;
+        }
+        self.willing(now, line, position)
+            .find(|node| self.nodes.contains(node))
+    }
+
+    /// The replicas that may serve a read at `position`, as far as their recent responses show.
+    pub(super) fn willing(
+        &self,
+        now: Instant,
+        line: &RegionLine,
+        position: Option<LogPosition>,
+    ) -> impl Iterator<Item = NodeId> {
+        let is_refused = position
+            .is_some_and(|at| (at.group, at.epoch) != (line.group, line.epoch))
             || self
                 .refusing
                 .get(&line.group)
-                .is_some_and(|it| now < it.until && position >= it.from)
-        {
-            return None;
-        }
-        line.replicas.iter().map(|it| it.node).find(|node| {
-            self.nodes.contains(node) && self.unresponsive_until.get(node) <= Some(&now)
-        })
+                .is_some_and(|it| now < it.until && position >= it.from);
+        let nodes = line.replicas.iter().map(|it| it.node);
+        nodes.filter(move |node| !is_refused && self.unresponsive_until.get(node) <= Some(&now))
     }
 
     pub(super) fn served(&mut self, now: Instant, read: LocalRead) {

@@ -201,7 +201,7 @@ pub(super) struct RetryState {
     pub(super) counted: Option<GroupId>,
     pub(super) messages: Vec<MessageId>,
     pub(super) wake: Instant,
-    /// Its latest message went to a local follower.
+    /// Its latest message went to a follower.
     pub(super) local: Option<LocalRead>,
     /// When it was first refused for lack of space.
     pub(super) no_space_since: Option<Instant>,

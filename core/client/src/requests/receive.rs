@@ -91,7 +91,7 @@ pub(crate) fn on_response(
     answer: Answer,
     payload: Bytes,
 ) -> Option<RequestEvent> {
-    if transfers::probe_ended(cx, message, Some(&answer)) {
+    if transfers::probe_ended(cx, message, Some((&answer, &payload))) {
         return None;
     }
     let flight = cx.requests.flights.remove(&message)?;

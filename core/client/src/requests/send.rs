@@ -137,11 +137,16 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     }
     let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
     let tries_local = is_first && pending.is_replica_read(cx.env.era.snapshot().is_some());
-    let position = tries_local.then(|| pending.body.read_position());
-    let local = position.and_then(|at| cx.requests.local_replicas.choose(now, &line, at));
+    let position = pending.body.read_position();
+    let is_probed = cx.requests.is_reliable && pending.space == Space::Data;
+    let local = match tries_local {
+        true => cx.requests.local_replicas.choose(now, &line, position),
+        false if is_probed => transfers::hedge_target(cx.requests, cx.env, id, &line),
+        false => None,
+    };
     if let Some(follower) = local {
         node = follower;
-    } else if cx.requests.is_reliable && pending.space == Space::Data {
+    } else if is_probed {
         match transfers::transfer_target(cx.requests, cx.regions, cx.env, id, &line) {
             Some(leader) => node = leader,
             None => return transfers::hold(cx, id, &line),
@@ -168,7 +173,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         message,
         group: line.group,
         node,
-        position: position.flatten(),
+        position,
     });
     pending.retry.counted = Some(line.group);
     pending.retry.messages.push(message);

@@ -1,4 +1,6 @@
 //! Failover for reads and writes of file data: holds overdue requests while [`super::probes`] finds the leader.
+//!
+//! If the leader responds and a read does not end, its disk is slow, and the read is repeated at a follower.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -7,8 +9,8 @@ use bytes::Bytes;
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::master_rpc::RegionLine;
-use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, Aside, DataQuery, Header, Request, RequestBody};
+use polyfs_schema::request::{Answer, Aside, DataQuery, Header, LogPosition, Request, RequestBody};
+use polyfs_schema::{codec, planted};
 
 use super::context::RequestContext;
 use super::pending::{PAUSE_MAX, PendingRequest};
@@ -23,6 +25,9 @@ use crate::timers::Wake;
 
 /// A request is repeated on a live connection only after this long without any progress: the node has dropped it.
 const DROPPED_AFTER: Duration = Duration::from_secs(60);
+/// A read is repeated at a follower after this time even if other data arrives, so that it may only be queued. That is longer
+/// than flow control lets it wait.
+const QUEUED_MAX: Duration = Duration::from_secs(5);
 
 /// The node to send a data request to, unless it has to be held.
 pub(super) fn transfer_target(
@@ -49,6 +54,35 @@ pub(super) fn transfer_target(
     }
     let is_cheap = messages.is_empty() && pending.payload.len() < BULK_BYTES_MIN;
     (is_cheap || requests.probes.leads(now, line.group, leader)).then_some(leader)
+}
+
+/// The follower at which to repeat a read that its leader is slow to serve.
+pub(super) fn hedge_target(
+    requests: &Requests,
+    env: &Env,
+    id: RequestId,
+    line: &RegionLine,
+) -> Option<NodeId> {
+    let (now, pending) = (env.now.mono, &requests.open[&id]);
+    let flights = pending.retry.messages.iter();
+    let flights = Vec::from_iter(flights.filter_map(|it| requests.flights.get(it)));
+    let original = flights.iter().find(|it| Some(it.node) == line.leader)?;
+    let overdue = env.links.timeout(original.node, CLIENT_RETRY);
+    let is_link_idle = now.since(env.links.last_transfer(original.node)) >= overdue / 2;
+    let is_slow = now.since(original.sent) >= if is_link_idle { overdue } else { QUEUED_MAX };
+    if !is_slow
+        || !pending.is_replica_read(env.era.snapshot().is_some())
+        || planted!("slow_read_not_repeated")
+    {
+        return None;
+    }
+    let willing = requests
+        .local_replicas
+        .willing(now, line, pending.body.read_position());
+    let untried = Vec::from_iter(willing.filter(|node| flights.iter().all(|it| it.node != *node)));
+    untried
+        .get(pending.retry.attempt as usize % untried.len().max(1))
+        .copied()
 }
 
 /// Holds a request until there is news of its region's leader.
@@ -137,15 +171,33 @@ fn send_probes(cx: &mut RequestContext<'_>, line: &RegionLine) {
     }
 }
 
+/// The leader confirmed `confirmed` after the probe was sent, so it follows every write that an earlier read must see (P8).
+fn set_read_positions(requests: &mut Requests, probe: Probe, confirmed: LogPosition) {
+    for (_, pending) in &mut requests.open {
+        if pending.retry.held == Some(probe.group)
+            && pending.submitted < probe.sent
+            && let RequestBody::DataQuery(DataQuery::ReadAt { position, .. }) = &mut pending.body
+        {
+            position.get_or_insert(confirmed);
+        }
+    }
+}
+
 /// Handles the outcome of a message if it was a probe, and returns whether it was.
 pub(super) fn probe_ended(
     cx: &mut RequestContext<'_>,
     message: MessageId,
-    answer: Option<&Answer>,
+    response: Option<(&Answer, &Bytes)>,
 ) -> bool {
-    let Some(Probe { group, node, .. }) = cx.requests.probes.take(message) else {
+    let Some(probe) = cx.requests.probes.take(message) else {
         return false;
     };
+    if let Some((Answer::Data(Ok(_)), payload)) = response
+        && let Ok(position) = codec::decode("log position", payload)
+    {
+        set_read_positions(cx.requests, probe, position);
+    }
+    let (group, node, answer) = (probe.group, probe.node, response.map(|it| it.0));
     if let Some(leader) = cx
         .requests
         .learn_leader(cx.env.now.mono, (group, node), answer)

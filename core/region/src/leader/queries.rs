@@ -101,6 +101,13 @@ fn run_data(
     match found? {
         DataFound::Reply(reply, payload) => {
             let term = cx.env.config.term;
+            // A client probes with this. The position lets it repeat a slow read at a follower.
+            let payload = match (asked, cx.env.position) {
+                (DataQuery::Verify { chunks }, Some(position)) if chunks.is_empty() => {
+                    polyfs_schema::codec::encode(&position).into()
+                }
+                _ => payload,
+            };
             let reply = match (asked, cx.env.position) {
                 (DataQuery::ReadAt { .. }, Some(position)) => {
                     ReadReply::Confirmed(position).replacing(reply)

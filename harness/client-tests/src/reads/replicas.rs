@@ -1,4 +1,4 @@
-//! Reads from a follower on the mount's machine.
+//! Reads from a follower: one on the mount's machine, or any if the leader is slow.
 
 use std::time::Duration;
 
@@ -88,6 +88,39 @@ fn a_failed_local_node_costs_at_most_one_timeout() {
         let start = cluster.now.mono;
         assert_eq!(reads(&mut cluster, file, 1000, "a"), [1000, tries]);
         assert!(cluster.now.mono.since(start) < ROUND_TRIP * 1020 + lost);
+    }
+}
+
+/// The first read under a lease has no log position, so the mount must get one without reading.
+#[test]
+fn a_read_that_hangs_at_the_leader_is_repeated_at_a_current_follower() {
+    for lags in [false, true] {
+        let mut cluster = start(Level(9));
+        let ino = create(&mut cluster, ROOT, "f", &[b'a'; 9000]);
+        if lags {
+            cluster.stall_follower();
+        }
+        let written = open(&mut cluster, WRITER, ino, true);
+        write(&mut cluster, written, b"b");
+        let (_, file) = open(&mut cluster, READER, ino, false);
+        cluster
+            .network
+            .hold(|it| it.body().is_some_and(|it| it.chunk_read().is_some()));
+        cluster.trace.sent.clear();
+        let call = cluster.start_on(READER, calls::read(file, 0, 1));
+        cluster.pass(CLIENT_RETRY - ROUND_TRIP);
+        assert_eq!(sent_reads(&mut cluster), [1, 0]);
+        cluster.pass(CLIENT_RETRY);
+        assert_eq!(
+            cluster.has_finished(call),
+            !lags,
+            "the read is not repeated, or is stale"
+        );
+        cluster.faults.follower = Follower::Current;
+        cluster.pass(CLIENT_RETRY * 4);
+        assert!(cluster.has_finished(call));
+        assert_eq!(calls::data(cluster.finish(call)), "b");
+        assert_eq!(sent_reads(&mut cluster)[0], 1);
     }
 }
 
