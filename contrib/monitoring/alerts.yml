@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} takes over 250 ms for a tenth of its syncs."
           description: "Run `polyfs doctor`, and look for other users of the disk."
+      - alert: PolyFSNodeSlow
+        expr: avg_over_time(polyfs_node_slow[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.resource }} of node {{ $labels.node }} is much slower than that of its peers."
+          description: "Leaders avoid the node. Run `polyfs doctor`."
       - alert: PolyFSReplicaDamaged
         expr: increase(polyfs_node_damaged_replicas_total[1h]) > 0
         labels: {severity: warning}

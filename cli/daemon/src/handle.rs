@@ -61,8 +61,10 @@ pub struct NodeSample {
     pub leaders: usize,
     /// The number of replicas that were ever retired as damaged.
     pub damaged_replicas: usize,
-    /// Whether log writes are stalled although the disk has space.
+    /// Whether disk operations are stalled although the disk has space.
     pub is_log_stalled: bool,
+    /// The verdict of its failure detector.
+    pub condition: polyfs_schema::condition::Condition,
     /// The time to write and sync a batch of the log.
     pub sync_times: Histogram,
     /// Request and election counters.
@@ -115,6 +117,7 @@ impl NodeHandle for Handle {
             leaders: replicas.filter(|it| it.leader == Some(it.replica)).count(),
             damaged_replicas: status.lost.len(),
             is_log_stalled: status.log_stalled && !self.0.is_full(),
+            condition: self.0.condition(),
             sync_times: sync_times(&self.0),
             counters: self.0.metrics().counters(),
         }

@@ -13,6 +13,7 @@
 
 mod absences;
 mod admin;
+mod conditions;
 mod copies;
 mod decide;
 pub(crate) mod domains;
@@ -44,6 +45,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
+use polyfs_schema::condition::Condition;
 pub use polyfs_schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage,
     Weight,
@@ -126,6 +128,7 @@ pub struct Controller {
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
+    conditions: conditions::Conditions,
     boot_ids: SortedMap<NodeId, u128>,
     locality: locality::Locality,
     /// The regions of pools that have sealed blocks, in order.
@@ -201,6 +204,7 @@ impl Controller {
             heartbeats: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
+            conditions: conditions::Conditions::NONE,
             boot_ids: SortedMap::new(),
             locality: locality::Locality::NONE,
             sealed: Vec::new(),
@@ -266,6 +270,21 @@ impl Controller {
     /// Records the boot ID of a node's kernel. Repeated with each heartbeat.
     pub fn record_boot_id(&mut self, node: NodeId, id: u128) {
         self.boot_ids.insert(node, id);
+    }
+
+    /// Records the verdict of a node's failure detector. Repeated with each heartbeat.
+    pub fn record_condition(&mut self, now: Instant, node: NodeId, condition: Condition) {
+        self.conditions.record(now, node, condition);
+    }
+
+    /// The reason that names a node as an outlier, and whether that degrades the cluster.
+    pub(crate) fn outlier_reason(
+        &self,
+        now: Instant,
+        node: NodeId,
+        address: &str,
+    ) -> Option<(HealthReason, bool)> {
+        self.conditions.reason(now, node, address)
     }
 
     /// Sets the regions of pools that have sealed blocks, in ascending order. No copy of those is complete.
@@ -364,6 +383,8 @@ impl Controller {
         let unreported = unreported.map(|node| (*node, now - self.silence(now, *node)));
         self.unreported = unreported.collect();
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
+        self.conditions
+            .retain(|node| state.nodes.contains_key(node));
         self.replica_terms
             .retain(|node, _| state.nodes.contains_key(node));
         self.boot_ids

@@ -80,14 +80,23 @@ impl Controller {
         let controller = self;
         let (vitals, overview) = (controller.vitals(), controller.overview(now, state));
         let (mut health, mut reasons) = (overview.health, Vec::new());
+        let mut is_degraded = false;
         for (id, node) in &state.nodes {
             if let Some(vitals) = vitals.get(id)
                 && controller.liveness(now, *id) == Liveness::Alive
             {
-                reasons.extend(disk_faults(*id, &node.address, vitals));
+                let faults = disk_faults(*id, &node.address, vitals);
+                is_degraded |= !faults.is_empty();
+                reasons.extend(faults);
+                if !is_stalled(vitals)
+                    && let Some((reason, degrades)) = self.outlier_reason(now, *id, &node.address)
+                {
+                    is_degraded |= degrades;
+                    reasons.push(reason);
+                }
             }
         }
-        if !reasons.is_empty() {
+        if is_degraded {
             health.verdict = health.verdict.max(Verdict::Degraded);
         }
         if !commits {

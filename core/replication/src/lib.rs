@@ -7,9 +7,11 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod allowance;
 pub mod ballot;
 pub mod catch_up;
 pub mod congestion;
+pub mod detector;
 pub mod failover;
 pub mod fork_guard;
 pub mod forwarding;

@@ -29,6 +29,8 @@ impl Tag {
     pub const SLOW_UPLINK: Self = Self(0x21);
     /// In a heartbeat: a `SpaceShortage`.
     pub const SPACE_SHORTAGE: Self = Self(0x22);
+    /// In a heartbeat: the node's `Condition`.
+    pub const CONDITION: Self = Self(0x23);
 
     /// Whether a receiver that does not know this tag must reject the message.
     #[must_use]

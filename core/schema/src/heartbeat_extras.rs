@@ -2,6 +2,7 @@
 //!
 //! A new part needs a field and a [`Tag`], but no new level: an older master skips it.
 
+use crate::condition::Condition;
 use crate::extensions::{Extensions, Tag};
 use crate::heartbeat::{Heartbeat, ReplicaTerms, SpaceShortage};
 use crate::level::Level;
@@ -18,6 +19,8 @@ pub struct HeartbeatExtras {
     pub slow_uplink: Option<u64>,
     /// The replicas that wait for disk space.
     pub shortage: Option<SpaceShortage>,
+    /// The verdict of its failure detector.
+    pub condition: Option<Condition>,
 }
 
 impl HeartbeatExtras {
@@ -28,6 +31,7 @@ impl HeartbeatExtras {
             terms: self.terms.filter(|_| level >= Level::RESILIENCE),
             slow_uplink: self.slow_uplink.filter(|_| level >= Level::ERASURE),
             shortage: self.shortage.filter(|_| level >= Level::SPACE_SHORTAGES),
+            condition: self.condition.filter(|_| level >= Level::FAILURE_DETECTOR),
         }
     }
 
@@ -74,6 +78,7 @@ impl HeartbeatExtras {
             terms,
             slow_uplink,
             shortage,
+            condition: None,
         };
         Some((heartbeat, extras))
     }
@@ -89,6 +94,9 @@ impl HeartbeatExtras {
         if let Some(shortage) = &self.shortage {
             extensions.insert(Tag::SPACE_SHORTAGE, shortage);
         }
+        if let Some(condition) = &self.condition {
+            extensions.insert(Tag::CONDITION, condition);
+        }
         extensions
     }
 
@@ -100,6 +108,7 @@ impl HeartbeatExtras {
             terms: extensions.get(Tag::REPLICA_TERMS).ok()?,
             slow_uplink: extensions.get(Tag::SLOW_UPLINK).ok()?,
             shortage: extensions.get(Tag::SPACE_SHORTAGE).ok()?,
+            condition: extensions.get(Tag::CONDITION).ok()?,
         })
     }
 }
@@ -143,6 +152,7 @@ mod tests {
                 blocked: [ReplicaId(6)].into(),
                 limit_bytes: 7,
             }),
+            condition: Some(Condition::default()),
         }
     }
 
@@ -169,7 +179,9 @@ mod tests {
         assert_eq!(bytes(HeartbeatExtras::default()), [0]);
         assert_eq!(
             bytes(extras()),
-            [3, 0x20, 3, 1, 3, 4, 0x21, 1, 5, 0x22, 3, 1, 6, 7]
+            [
+                4, 0x20, 3, 1, 3, 4, 0x21, 1, 5, 0x22, 3, 1, 6, 7, 0x23, 4, 0, 0, 0, 0
+            ]
         );
     }
 

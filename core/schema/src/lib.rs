@@ -19,6 +19,7 @@ pub mod clone;
 pub mod codec;
 pub mod command;
 mod compat;
+pub mod condition;
 pub mod data;
 pub mod deferred;
 pub mod diagnosis;

@@ -63,7 +63,7 @@ pub const SESSION_RENEWAL: Duration = Duration::from_secs(2);
 pub const CLOCK_DRIFT_PPM: u32 = 10_000;
 /// A node without a heartbeat for this long is dead: its replicas are rebuilt elsewhere.
 pub const DEAD_AFTER: Duration = Duration::from_secs(30 * 60);
-/// A leader whose log has not synced for this long stops its heartbeats (P2).
+/// A disk that completes nothing for this long is stalled. Its leaders yield if a peer is faster (P2).
 pub const STALLED_DISK: Duration = Duration::from_secs(1);
 /// The longest that a leader defers bulk data to a follower that the quorum does not need.
 pub const BACKLOG_WAIT_MAX: Duration = Duration::from_millis(750);

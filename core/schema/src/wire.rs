@@ -287,6 +287,9 @@ pub enum Call<R: RaftTypes> {
     /// A node's heartbeat to the master, with its [optional parts](super::heartbeat_extras). It replaces the other heartbeats
     /// from level 10.
     ExtendedHeartbeat(Heartbeat, super::extensions::Extensions),
+    /// Between nodes: measures the connection, and exchanges the figures of their failure detectors. Sent only if both ends
+    /// support level 10.
+    Probe(super::condition::PeerReport),
 }
 
 /// A node's cached view of the cluster.
@@ -362,4 +365,6 @@ pub enum Reply<R: RaftTypes> {
     EndedSessions(super::session_ends::SessionSet),
     /// The response to [`Call::Stale`].
     Stale(alloc::boxed::Box<super::stale::StaleReply>),
+    /// The response to [`Call::Probe`].
+    Probe(super::condition::PeerReport),
 }

@@ -11,14 +11,12 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
+use polyfs_replication::allowance::{Allowance, YIELD_TIME};
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::limits::RAFT_ELECTION_MAX;
 use polyfs_schema::planted;
 
 use super::wakeups::Wakeups;
-
-/// A live candidate has requested the vote by then. This covers its sync, and round trips are added.
-const YIELD_TIME: Duration = Duration::from_millis(200);
 
 type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 
@@ -27,10 +25,21 @@ pub(super) struct CampaignDelay<R: Runtime> {
     delay: Mutex<Option<Delay<R>>>,
     /// The voters whose pre-votes it has counted, and until when they yield to it.
     supporters: Mutex<Vec<(ReplicaId, Moment<R>)>>,
+    rounds: Mutex<Option<Rounds<R>>>,
     group: GroupId,
     wakeups: Arc<Wakeups>,
     /// Until when it may campaign on a throttled node.
     permit: Mutex<Option<Moment<R>>>,
+}
+
+/// The rounds of an election that has no winner yet.
+struct Rounds<R: Runtime> {
+    /// The term of the latest.
+    term: u64,
+    /// The number of earlier ones.
+    failed: u32,
+    /// When the latest counts as failed.
+    until: Moment<R>,
 }
 
 struct Delay<R: Runtime> {
@@ -44,14 +53,11 @@ impl<R: Runtime> CampaignDelay<R> {
         Self {
             delay: Mutex::default(),
             supporters: Mutex::default(),
+            rounds: Mutex::default(),
             group,
             wakeups,
             permit: Mutex::default(),
         }
-    }
-
-    pub(super) fn is_starved(&self) -> bool {
-        self.wakeups.is_starved()
     }
 
     /// Its turn has come, or a client waits for its group.
@@ -67,26 +73,43 @@ impl<R: Runtime> CampaignDelay<R> {
             && permit.is_none_or(|until| until <= Moment::<R>::now())
     }
 
-    /// How long to wait for a vote. A late one costs a throttled node less than another election.
-    pub(super) fn vote_deadline(&self, usual: Duration) -> Duration {
-        if self.wakeups.is_throttled() {
-            usual.max(RAFT_ELECTION_MAX)
-        } else {
-            usual
+    /// Records that it has requested or granted a vote in `term`. Another campaign would discard the late responses.
+    pub(super) fn join_round(&self, term: u64, allowance: Allowance) {
+        let mut rounds = self.rounds.lock();
+        let failed = rounds
+            .as_ref()
+            .map_or(0, |it| it.failed + u32::from(it.term < term));
+        let until = Moment::<R>::now() + allowance.round_time(failed);
+        *rounds = Some(Rounds {
+            term,
+            failed,
+            until,
+        });
+    }
+
+    /// Records that `term` has a leader.
+    pub(super) fn end_rounds(&self, term: u64) {
+        if self.rounds.lock().take_if(|it| it.term <= term).is_some() {
+            // The candidate that it yielded to has won or lost.
+            self.delay.lock().take_if(|it| it.to.is_some());
         }
     }
 
-    /// How long a leader waits for the response to a heartbeat. On a throttled node, any that still renews its lease counts.
-    pub(super) fn heartbeat_deadline(&self) -> Duration {
-        if self.wakeups.is_throttled() {
-            RAFT_ELECTION_MIN
-        } else {
-            RAFT_HEARTBEAT * 2
-        }
+    /// Whether an election that it takes part in may still succeed.
+    pub(super) fn awaits_round(&self) -> bool {
+        let rounds = self.rounds.lock();
+        rounds
+            .as_ref()
+            .is_some_and(|it| Moment::<R>::now() < it.until)
     }
 
     /// Grants a pre-vote that Raft allows, unless this replica has just counted that candidate's own.
-    pub(super) fn yield_to(&self, to: ReplicaId, round_trip: Duration) -> bool {
+    pub(super) fn yield_to(
+        &self,
+        to: ReplicaId,
+        round_trip: Duration,
+        allowance: Allowance,
+    ) -> bool {
         let (supporters, now) = (self.supporters.lock(), Moment::<R>::now());
         if supporters
             .iter()
@@ -94,7 +117,8 @@ impl<R: Runtime> CampaignDelay<R> {
         {
             return false;
         }
-        self.extend(YIELD_TIME + round_trip * 3, Some(to));
+        let failed = self.rounds.lock().as_ref().map_or(0, |it| it.failed + 1);
+        self.extend(allowance.yield_time(round_trip, failed), Some(to));
         true
     }
 

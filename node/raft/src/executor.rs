@@ -1,18 +1,18 @@
 //! The executor as openraft sees it: the node's own, without openraft's short RPC timeouts.
 //!
 //! openraft abandons a heartbeat after one heartbeat interval and a vote after the shortest election timeout, and its
-//! configuration cannot change while it runs. [`super::network`] sets deadlines from the measured round trip instead.
+//! configuration cannot change while it runs. [`super::network`] sets deadlines from the measured delays instead.
 
 use std::io;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use polyfs_schema::limits::ROUND_TRIP_MAX;
+use polyfs_schema::limits::RAFT_ELECTION_MIN;
 
-/// Longer than the deadline of any heartbeat or vote.
-const TIMEOUT_MIN: Duration = ROUND_TRIP_MAX.saturating_mul(3);
+/// This makes openraft's timeouts of heartbeats and votes longer than any deadline of ours.
+const STRETCH: u32 = 64;
 
-/// Delegates to `A`, except that relative timeouts have a lower bound. No lease or election timer uses those.
+/// Delegates to `A`, except that short relative timeouts are stretched. No lease or election timer uses those.
 #[derive(Debug)]
 pub struct RaftExecutor<A>(A);
 
@@ -33,7 +33,10 @@ impl<A: AsyncRuntime> AsyncRuntime for RaftExecutor<A> {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        A::timeout(duration.max(TIMEOUT_MIN), future)
+        match duration <= RAFT_ELECTION_MIN {
+            true => A::timeout(duration * STRETCH, future),
+            false => A::timeout(duration, future),
+        }
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -11,9 +11,6 @@ use polyfs_schema::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-/// The election timeout on a node that is short of CPU time, where an election takes longer than a late heartbeat.
-const OVERLOADED_ELECTION_TIMEOUT: Duration = RAFT_ELECTION_MIN.saturating_mul(4);
-
 /// One replica's record of its contact with leaders.
 #[derive(Debug)]
 pub(super) struct LeaderContact(Mutex<Known>);
@@ -118,13 +115,12 @@ impl LeaderContact {
         self.0.lock().transferred == Some(term) && !planted!("quiet_after_handover")
     }
 
-    /// Whether the leader of `term` may only be slow: there was contact recently, and its process has not seemed to exit.
-    pub(super) fn may_be_overloaded(&self, term: u64, now: Instant) -> bool {
-        let known = self.0.lock();
-        known
-            .contact
-            .is_some_and(|at| now.since(at) < OVERLOADED_ELECTION_TIMEOUT)
-            && known.waived.is_none_or(|(waived, _)| waived < term)
+    /// Whether the process of the leader of `term` has seemed to exit.
+    pub(super) fn has_exited(&self, term: u64) -> bool {
+        self.0
+            .lock()
+            .waived
+            .is_some_and(|(waived, _)| waived >= term)
     }
 
     /// Whether there was any contact after `since`.
@@ -222,14 +218,12 @@ mod tests {
     }
 
     #[test]
-    fn overload_excuses_a_short_silence_but_no_exit() {
+    fn an_exit_concerns_only_its_term() {
         let leader_contact = LeaderContact::new(at(0));
-        assert!(!leader_contact.may_be_overloaded(7, at(1)));
         leader_contact.heard_from(7, at(2));
-        assert!(leader_contact.may_be_overloaded(7, at(5)));
-        assert!(!leader_contact.may_be_overloaded(7, at(6)));
+        assert!(!leader_contact.has_exited(7));
         assert!(leader_contact.waive_lease(7, at(3)));
-        assert!(!leader_contact.may_be_overloaded(7, at(3)));
+        assert!(leader_contact.has_exited(7) && !leader_contact.has_exited(8));
     }
 
     /// A replica knows nothing of contacts before its start, so it must not claim that time.

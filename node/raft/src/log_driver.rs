@@ -28,10 +28,11 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_replication::detector::DiskWork;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
 use polyfs_schema::planted;
@@ -50,6 +51,7 @@ use self::lone::LonePayloads;
 use self::mark_timer::MarkTimer;
 use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
+use crate::detector::SharedDetector;
 use crate::health::{Health, NodeFailure};
 use crate::memory::MemoryBudget;
 
@@ -81,6 +83,7 @@ struct Inner<R: Runtime> {
     work: Notify,
     bulk_work: Notify,
     health: Health,
+    detector: SharedDetector,
     short_of_space: Notify,
     /// A segment is being created.
     growing: AtomicBool,
@@ -113,6 +116,10 @@ pub(super) struct LogState<R: Runtime> {
     committed: SortedMap<GroupId, (u64, Bytes)>,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
+    /// The disk had no space for the current batch.
+    is_batch_refused: bool,
+    /// The groups that have a better leader than this node, whose disk is stalled.
+    yielding: SortedSet<GroupId>,
     /// The recent average time to write a batch.
     write_time: Duration,
     sync_times: polyfs_schema::metrics::Histogram,
@@ -219,6 +226,8 @@ impl<R: Runtime> SharedLog<R> {
             committed: SortedMap::new(),
             last_ticket: Ticket(0),
             writing_since: None,
+            is_batch_refused: false,
+            yielding: SortedSet::new(),
             write_time: Duration::ZERO,
             sync_times: Default::default(),
             carry_from: Instant::default(),
@@ -237,6 +246,7 @@ impl<R: Runtime> SharedLog<R> {
             work: Notify::default(),
             bulk_work: Notify::default(),
             health: Health::default(),
+            detector: SharedDetector::new(runtime.clone()),
             short_of_space: Notify::default(),
             growing: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
@@ -262,6 +272,12 @@ impl<R: Runtime> SharedLog<R> {
     #[must_use]
     pub fn health(&self) -> &Health {
         &self.inner.health
+    }
+
+    /// The node's failure detector.
+    #[must_use]
+    pub fn detector(&self) -> &SharedDetector {
+        &self.inner.detector
     }
 
     pub(super) fn runtime(&self) -> &R {
@@ -645,6 +661,7 @@ impl<R: Runtime> Inner<R> {
     /// Writes a batch. Returns false if the log has failed.
     async fn write_one(self: &Arc<Self>, batch: Batch) -> bool {
         let lane = Arc::clone(self);
+        let timer = self.detector.time(DiskWork::Log);
         let written = self.runtime.blocking(Lane::Log, move || {
             let mut writer = lane.writer.lock();
             match writer.write(&batch) {
@@ -654,9 +671,11 @@ impl<R: Runtime> Inner<R> {
             }
         });
         let outcome = written.await;
+        drop(timer);
         let full = matches!(outcome, Outcome::Full(_));
         {
             let mut log_state = self.log_state.lock();
+            log_state.is_batch_refused = full;
             match outcome {
                 Outcome::Written(batch, written) => {
                     log_state.end_writing(self.runtime.now().mono);
@@ -693,12 +712,17 @@ impl<R: Runtime> Inner<R> {
                 if staged.is_empty() {
                     break;
                 }
-                let lane = Arc::clone(&self);
+                let bytes = staged.iter().map(Staged::payload_bytes).sum();
+                let (lane, timer) = (
+                    Arc::clone(&self),
+                    self.detector.time(DiskWork::Payloads(bytes)),
+                );
                 let written = self.runtime.blocking(Lane::Read, move || {
                     let pins = write_extents(&lane.data, &staged);
                     (staged, pins)
                 });
                 let (staged, pins) = written.await;
+                drop(timer);
                 match pins {
                     Ok(pins) => self.payloads_written(staged, pins).await,
                     Err(error) => {

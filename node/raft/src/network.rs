@@ -35,10 +35,11 @@ use polyfs_net::wire::{
     AppendHead, AppendStop, Call, Ends, EntryHead, RaftCall, RaftReply, Reply, TransferRefusal,
     VoteAsk,
 };
+use polyfs_replication::allowance::Allowance;
 use polyfs_replication::ballot::{Grant, Round};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, REQUEST_DEADLINE};
+use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_schema::planted;
 
 use self::append_stream::AppendStream;
@@ -67,6 +68,9 @@ type AppendItem<R> = Result<StreamAppendResult<Config<R>>, RPCError<Config<R>>>;
 
 /// An append this large may cost more than asking whether the follower needs it.
 const WORTH_ASKING_BYTES: usize = 256 << 10;
+
+/// A vote counts however late it is, as long as its round lasts. This only bounds the request's life.
+const VOTE_DEADLINE: Duration = Duration::from_secs(24);
 
 /// Creates a [`Network`] for each other replica of a group.
 pub struct Networks<R: Runtime> {
@@ -239,8 +243,14 @@ impl<R: Runtime> Network<R> {
         if let Some(vote) = body.confirms() {
             let now = self.log.runtime().now().mono;
             self.leader_contact.sends(vote.leader_id.term, now);
+            self.campaign_delay.end_rounds(vote.leader_id.term);
         }
-        let deadline = deadline + conn.stats().round_trip * 2;
+        // A follower acknowledges a heartbeat without its disk.
+        let extra = match self.heartbeat {
+            true => self.allowance().request(),
+            false => self.allowance().commit(),
+        };
+        let deadline = deadline + conn.stats().round_trip * 2 + extra;
         let is_bulk = body.is_bulk();
         let asked = conn.call(
             Call::Raft {
@@ -271,16 +281,21 @@ impl<R: Runtime> Network<R> {
             .map_or(Duration::ZERO, |conn| conn.stats().round_trip)
     }
 
-    /// Sends a heartbeat. One to a distant follower that keeps answering is acknowledged provisionally.
+    /// The delays that requests to the other replica must allow for.
+    fn allowance(&self) -> Allowance {
+        let node = self.links.node_of(self.ends.group, self.ends.to);
+        self.log.detector().allowance_for(node)
+    }
+
+    /// Sends a heartbeat. One to a distant or slow follower that keeps answering is acknowledged provisionally.
     async fn send_heartbeat(&self, request: Request<R>) -> AppendItem<R> {
         let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
-        let (term, lately) = (
-            request.vote.leader_id.term,
-            now - (RAFT_ELECTION_MIN + round_trip * 2),
-        );
-        if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
-            let deadline = self.campaign_delay.heartbeat_deadline();
-            return self.await_heartbeat(&request, deadline).await;
+        let (term, allowance) = (request.vote.leader_id.term, self.allowance());
+        let lately = now - (RAFT_ELECTION_MIN + round_trip * 2 + allowance.request());
+        if !allowance.pipelines_heartbeats(round_trip)
+            || !self.confirmations.is_following(self.ends.to, term, lately)
+        {
+            return self.await_heartbeat(&request, RAFT_HEARTBEAT * 2).await;
         }
         self.confirmations.note_provisional(now);
         let (network, matching) = (self.clone(), request.prev_log_id);
@@ -303,13 +318,14 @@ impl<R: Runtime> Network<R> {
         item
     }
 
-    /// Whether the leader's silence may be a TCP retransmission, which takes a few round trips.
-    fn leader_may_be_late(&self) -> bool {
-        let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
-        round_trip >= DISTANT
-            && self
-                .leader_contact
-                .had_contact_since(now - (RAFT_ELECTION_MIN + round_trip * 3))
+    /// Whether the leader of `term`, or the result of its election, may only be late.
+    fn expects_leader(&self, term: u64) -> bool {
+        let (now, allowance) = (
+            self.log.runtime().now().mono,
+            self.log.detector().allowance(),
+        );
+        let wait = allowance.leader_wait(self.round_trip(), self.leader_contact.has_exited(term));
+        self.campaign_delay.awaits_round() || self.leader_contact.had_contact_since(now - wait)
     }
 
     /// The last entry of `request`, if the follower has it durably and need not be sent it.
@@ -413,8 +429,10 @@ impl<R: Runtime> Network<R> {
         binds: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
-        let deadline = self.campaign_delay.vote_deadline(deadline);
         let body = if binds {
+            let allowance = self.log.detector().allowance();
+            self.campaign_delay
+                .join_round(ask.vote.leader_id.term, allowance);
             tracing::info!(group = %self.ends.group, term = ask.vote.leader_id.term, "requesting a vote");
             RaftCall::Vote(ask)
         } else {
@@ -433,7 +451,9 @@ impl<R: Runtime> Network<R> {
                     self.leader_contact
                         .granted(ask.vote.leader_id.term, silence, now);
                 }
-                let patience = deadline + self.links.round_trip_in(self.ends.group) * 2;
+                let patience = deadline
+                    + self.links.round_trip_in(self.ends.group) * 2
+                    + self.allowance().commit();
                 let counts = self.counts(&ask, binds, in_doubt);
                 if granted && !R::Async::timeout(patience, counts).await.unwrap_or(false) {
                     return Err(unreachable_rpc(
@@ -611,10 +631,9 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
     async fn vote(
         &mut self,
         request: VoteRequest<Config<R>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
-        self.ask_vote(vote_ask(&request), true, option.hard_ttl())
-            .await
+        self.ask_vote(vote_ask(&request), true, VOTE_DEADLINE).await
     }
 
     async fn pre_vote(
@@ -625,22 +644,15 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         if self.campaign_delay.is_yielding() || self.campaign_delay.lacks_permit() {
             return Err(unreachable_rpc("yielding to another candidate"));
         }
-        let (term, now) = (
-            request.vote.leader_id.term.saturating_sub(1),
-            self.log.runtime().now().mono,
-        );
-        if self.campaign_delay.is_starved() && self.leader_contact.may_be_overloaded(term, now) {
-            return Err(unreachable_rpc(
-                "the election timeout is longer under overload",
-            ));
-        }
-        if self.leader_may_be_late() {
-            return Err(unreachable_rpc(
-                "the election timeout is longer at this round trip",
-            ));
+        let term = request.vote.leader_id.term.saturating_sub(1);
+        if self.expects_leader(term) {
+            return Err(unreachable_rpc("the leader may only be late"));
         }
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;
+        if answer.vote_granted && self.expects_leader(term) {
+            return Err(unreachable_rpc("the pre-vote is outdated"));
+        }
         if answer.vote_granted
             && !self
                 .campaign_delay

@@ -49,7 +49,6 @@ impl QuiescentGroups {
     /// Records how late a timer has fired.
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
-        self.1.set_starved(self.0.lock().is_starved());
         let is_throttled = self.0.lock().is_throttled();
         self.1
             .adapt(self.is_saturated() || self.is_crowded(), is_throttled);
@@ -646,7 +645,7 @@ impl<R: Runtime> Replica<R> {
             return;
         }
         let mut metrics = self.metrics();
-        let patience = RAFT_HEARTBEAT + self.round_trip() * 2;
+        let patience = RAFT_HEARTBEAT + self.round_trip() * 2 + self.allowance().request();
         let heard = async {
             raft.trigger().heartbeat().await.ok()?;
             while !self.has_quorum_within(patience) {

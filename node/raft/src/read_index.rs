@@ -17,7 +17,7 @@ use super::replica::Replica;
 pub async fn read_index<R: Runtime>(replica: &Replica<R>, max_age: Duration) -> Option<()> {
     let (raft, confirmations) = (replica.raft(), &replica.confirmations);
     let read = confirmations.stamp(replica.state().log.runtime().now().mono);
-    let timeout = RAFT_ELECTION_MIN + replica.round_trip() * 2;
+    let timeout = RAFT_ELECTION_MIN + replica.round_trip() * 2 + replica.allowance().request() * 2;
     // A maximum age of zero makes openraft send the heartbeats that the quorum below waits for.
     let max_age = if confirmations.is_provisional(read) {
         Duration::ZERO

@@ -26,6 +26,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{
     AppendStop, Message, RaftCall, RaftReply, Refused, Reply, TransferRefusal, VoteAsk,
 };
+use polyfs_replication::allowance::Allowance;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
@@ -38,6 +39,7 @@ use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::fork_guard::ForkGuard;
+use super::heartbeat;
 use super::hold::Hold;
 use super::inbound::{Inbound, may_acknowledge};
 use super::leader_contact::LeaderContact;
@@ -296,6 +298,12 @@ impl<R: Runtime> Replica<R> {
         self.links.round_trip_in(self.group)
     }
 
+    /// The delays that its node's deadlines must allow for.
+    #[must_use]
+    pub fn allowance(&self) -> Allowance {
+        self.state.log.detector().allowance()
+    }
+
     /// Sets whether it sends heartbeats when it leads.
     pub fn beat(&self, beats: bool) {
         self.consensus.beat(beats);
@@ -305,7 +313,7 @@ impl<R: Runtime> Replica<R> {
     /// the others have begun an election, but openraft does not make it step down.
     #[must_use]
     pub fn hears_majority(&self) -> bool {
-        self.has_quorum_within(RAFT_ELECTION_MAX)
+        self.has_quorum_within(RAFT_ELECTION_MAX + self.allowance().request())
     }
 
     pub(super) fn has_quorum_within(&self, span: Duration) -> bool {
@@ -341,7 +349,7 @@ impl<R: Runtime> Replica<R> {
     /// Whether a member has missed this leader's last heartbeats, which a quorum has acknowledged. It gets one more
     /// heartbeat interval: a leader that has just woken has waited only for a quorum.
     pub async fn misses(&self, member: ReplicaId) -> bool {
-        let patience = RAFT_HEARTBEAT + self.round_trip();
+        let patience = RAFT_HEARTBEAT + self.round_trip() + self.allowance().request();
         let lately = RAFT_HEARTBEAT + patience;
         let is_missed = || {
             self.has_quorum_within(lately) && !self.responsive_within(lately).contains(&member.0)
@@ -489,6 +497,7 @@ impl<R: Runtime> Replica<R> {
         if let Some(vote) = call.confirms() {
             self.leader_contact
                 .heard_from(vote.leader_id.term, self.runtime.now().mono);
+            self.campaign_delay.end_rounds(vote.leader_id.term);
         }
         let raft = self.resumed_raft().await;
         let asked = self.witness.reported();
@@ -503,6 +512,8 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
+                        self.campaign_delay
+                            .join_round(ask.vote.leader_id.term, self.allowance());
                         self.witness.report(&Granted {
                             group: self.group,
                             replica: self.id,
@@ -518,9 +529,11 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |mut response| {
                     if response.vote_granted {
-                        response.vote_granted = self
-                            .campaign_delay
-                            .yield_to(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
+                        response.vote_granted = self.campaign_delay.yield_to(
+                            ReplicaId(ask.vote.leader_id.voted_for),
+                            self.round_trip(),
+                            self.allowance(),
+                        );
                     }
                     Ok(self.vote_reply(response, in_doubt))
                 },
@@ -589,7 +602,7 @@ impl<R: Runtime> Replica<R> {
         request.leader_commit = self.state.to_apply(request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let raft = self.raft();
-        let appending = std::pin::pin!(raft.append_entries(request));
+        let appending = std::pin::pin!(heartbeat::append(&raft, &self.state, request));
         let Either::Right((Ok(response), _)) = select(self.consensus.closing(), appending).await
         else {
             return Err(Refused::Stopping);

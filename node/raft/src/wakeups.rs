@@ -28,7 +28,6 @@ pub struct Wakeups {
     pacers: Mutex<[Pacer; REASONS.len()]>,
     requested: Notify,
     is_throttled: AtomicBool,
-    is_starved: AtomicBool,
 }
 
 impl Wakeups {
@@ -53,15 +52,6 @@ impl Wakeups {
     #[must_use]
     pub fn is_throttled(&self) -> bool {
         self.is_throttled.load(Ordering::Acquire)
-    }
-
-    /// Whether the node's timers have just fired late.
-    pub(super) fn is_starved(&self) -> bool {
-        self.is_starved.load(Ordering::Acquire)
-    }
-
-    pub(super) fn set_starved(&self, is_starved: bool) {
-        self.is_starved.store(is_starved, Ordering::Release);
     }
 
     pub(super) fn adapt(&self, is_saturated: bool, is_throttled: bool) {

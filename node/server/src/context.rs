@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::NodeIdentity;
+use polyfs_raft::detector::SharedDetector;
 use polyfs_raft::health::Health;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::rate_limit::RateLimiter;
 use polyfs_raft::replica::ReplicaContext;
 use polyfs_raft::state::{SetAside, SharedState};
 use polyfs_raft::store::DiskSpace;
+use polyfs_replication::detector::Detector;
 
 use crate::error::NodeError;
 
@@ -68,6 +70,15 @@ impl<R: Runtime> Context<R> {
 
     pub(crate) fn health(&self) -> &Health {
         self.log().health()
+    }
+
+    pub(crate) fn detector(&self) -> &SharedDetector {
+        self.log().detector()
+    }
+
+    /// The timeout of a request that is committed. `base` suits a LAN with healthy machines.
+    pub(crate) fn commit_deadline(&self, base: Duration) -> Duration {
+        self.links().deadline(base) + self.detector().allowance().commit()
     }
 
     /// The rate limit for snapshots and shards.
@@ -128,9 +139,9 @@ impl<R: Runtime> Context<R> {
         self.state().stays_full() || self.log().waits_for_room()
     }
 
-    /// Whether a write to the log is overdue.
+    /// Whether a disk operation is overdue, or waits for space.
     pub(crate) fn is_log_stalled(&self) -> bool {
-        self.log().anything_stands_still()
+        self.log().anything_stands_still() || self.detector().with(Detector::is_disk_overdue)
     }
 
     /// Whether to skip work that the master repeats. An overloaded node does an eighth of it, so that none starves.

@@ -35,6 +35,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::{Message, Refused, Reply};
 use polyfs_raft::consensus::{Metrics, Roles};
+use polyfs_raft::detector::SharedDetector;
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::leading::Leading;
 use polyfs_raft::log_driver::SharedLog;
@@ -42,6 +43,7 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::state::{Fetched, Machine};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
+use polyfs_replication::detector::Detector;
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
@@ -134,6 +136,7 @@ struct Shared<R: Runtime> {
     inbox: mpsc::UnboundedSender<Event>,
     /// The number of requests that wait for the disk.
     fetching: AtomicUsize,
+    detector: SharedDetector,
     load: Mutex<Load>,
     write_counts: Arc<WriteCounts>,
     gate: Arc<SessionGate>,
@@ -170,7 +173,7 @@ impl<R: Runtime> Group<R> {
             fence,
             write_counts,
         } = services;
-        let gate = SessionGate::new(fence);
+        let (gate, detector) = (SessionGate::new(fence), log.detector().clone());
         let (inbox, events) = mpsc::unbounded();
         let last_request = Arc::default();
         let driver = Driver {
@@ -204,6 +207,7 @@ impl<R: Runtime> Group<R> {
             replica,
             inbox,
             fetching: AtomicUsize::new(0),
+            detector,
             load: Mutex::default(),
             write_counts,
             gate,
@@ -237,6 +241,7 @@ impl<R: Runtime> Group<R> {
             return refuse_request(answer, Refusal::SessionEnded);
         }
         self.load().note(&request.body);
+        self.shared.detector.with(Detector::note_request);
         if !payload.is_empty()
             && let Some(volume) = load::place_of(request.body.plain()).and_then(|it| it.pool())
         {

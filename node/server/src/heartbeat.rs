@@ -103,6 +103,7 @@ impl<R: Runtime> Heartbeats<R> {
         extras.terms = Some(self.groups.all().iter().map(term).collect());
         extras.slow_uplink = uplink.filter(|rate| *rate < FAST_RATE);
         extras.shortage = self.shortage();
+        extras.condition = Some(self.context.detector().with(|it, _| it.condition()));
         extras
     }
 

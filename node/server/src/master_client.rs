@@ -187,13 +187,18 @@ impl<R: Runtime> MasterClient<R> {
         call: Call,
         payload: Vec<Bytes>,
     ) -> Option<Reply> {
+        let allowance = self.context.detector().allowance();
+        let extra = match call {
+            Call::Master(_) => allowance.commit(),
+            _ => allowance.request(),
+        };
         let asked = async {
             let conn = self.context.links().reach(node).await?;
             let (reply, _) = conn.call(call, payload).await.ok()?;
             Some(reply)
         };
         // Heartbeats and surveys take longer with many groups, and repeating one costs as much again.
-        let deadline = REQUEST_DEADLINE + self.groups.scan_interval();
+        let deadline = REQUEST_DEADLINE + self.groups.scan_interval() + extra;
         R::Async::timeout(self.context.links().deadline(deadline), asked)
             .await
             .ok()?
@@ -209,7 +214,7 @@ impl<R: Runtime> MasterClient<R> {
                 let (answered, wait) = oneshot::channel();
                 let answer = move |reply, _: Bytes| drop(answered.send(reply));
                 self.ask_local(request.clone(), Box::new(answer));
-                R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), wait)
+                R::Async::timeout(self.context.commit_deadline(REQUEST_DEADLINE), wait)
                     .await
                     .ok()?
                     .ok()

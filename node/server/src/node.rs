@@ -260,10 +260,16 @@ impl<R: Runtime> Node<R> {
         self.parts.context.is_full()
     }
 
-    /// Whether a write to the log is overdue.
+    /// Whether a disk operation is overdue, or waits for space.
     #[must_use]
     pub fn is_log_stalled(&self) -> bool {
         self.parts.context.is_log_stalled()
+    }
+
+    /// The verdict of its failure detector.
+    #[must_use]
+    pub fn condition(&self) -> polyfs_schema::condition::Condition {
+        self.parts.context.detector().with(|it, _| it.condition())
     }
 
     /// A group's replica on this node.

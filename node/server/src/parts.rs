@@ -38,6 +38,7 @@ use crate::replicas::database_check;
 use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
+use crate::replicas::failure_monitor::FailureMonitor;
 use crate::replicas::horizons::HorizonTracker;
 use crate::replicas::lifecycle::{Lifecycle, Machines};
 use crate::replicas::log_compaction::LogCompactor;
@@ -279,6 +280,7 @@ impl<R: Runtime> Parts<R> {
             Arc::clone(groups),
         ));
         context.spawn(LogEndPoller::new(context, groups).run());
+        context.spawn(FailureMonitor::new(context, groups, master_client).run());
     }
 
     /// A new gateway for the calls of tokens.

@@ -336,7 +336,7 @@ impl<R: Runtime> Router<R> {
             let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
             let (answer, payload) =
-                R::Async::timeout(self.context.links().deadline(deadline), asked)
+                R::Async::timeout(self.context.commit_deadline(deadline), asked)
                     .await
                     .ok()
                     .unzip();

@@ -299,6 +299,7 @@ impl<R: Runtime> Server<R> {
             | Call::HeartbeatWithUplink(..)
             | Call::HeartbeatWithShortage(..)
             | Call::ExtendedHeartbeat(..)
+            | Call::Probe(_)
             | Call::CheckPosition(_)
             | Call::Direct(_)
             | Call::SealPlan(_)
@@ -351,6 +352,10 @@ impl<R: Runtime> Server<R> {
         let reply = match body {
             Call::CheckPosition(seen) => {
                 Reply::Position(self.node.parts.rollback.check(peer.node, seen))
+            }
+            Call::Probe(report) => {
+                let detector = self.node.parts.context.detector();
+                Reply::Probe(detector.with(|it, now| it.respond(now, peer.node, report)))
             }
             Call::SealPlan(plan) => {
                 Reply::ShardReport(self.node.parts.shard_reporter.respond(plan))

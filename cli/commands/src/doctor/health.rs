@@ -93,6 +93,18 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "If dmesg shows that the disk is failing, move the data off it.",
             &format!("polyfs node drain {node} --wait"),
         )),
+        HealthReason::DiskSlow { node, .. } => warning((
+            "Look for other users of that disk. If dmesg shows that it is failing, move the data off it.",
+            &format!("polyfs node drain {node} --wait"),
+        )),
+        HealthReason::NetworkSlow { .. } | HealthReason::LinkSlow { .. } => warning((
+            "Look for errors and dropped packets on that machine, and check its cable and switch port.",
+            "ip -s link",
+        )),
+        HealthReason::ProcessorSlow { .. } => warning((
+            "Look for busy processes and swapping on that machine, and for a CPU limit on the node.",
+            "vmstat 1 5",
+        )),
         HealthReason::DiskFull { .. } => fail(Remedy::AddSpace(
             "Delete files or snapshots, free space on that disk, raise",
         )),

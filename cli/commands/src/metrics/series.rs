@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
 use polyfs_master::tolerance::Tolerance;
+use polyfs_schema::condition::{Fitness, Resource};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
@@ -58,7 +59,7 @@ pub(super) fn node(out: &mut Exposition, node: &dyn NodeHandle) {
     );
     out.flag(
         "node_disk_stalled",
-        "Whether log writes are stalled.",
+        "Whether disk operations are stalled.",
         sample.is_log_stalled,
     );
     out.histogram(
@@ -86,6 +87,20 @@ pub(super) fn node(out: &mut Exposition, node: &dyn NodeHandle) {
         "Requests that were refused or redirected.",
         counters.refused,
     );
+    let culprit = match sample.condition.resource {
+        _ if sample.condition.fitness < Fitness::Slow => "",
+        Resource::Disk => "disk",
+        Resource::Processor => "processor",
+        _ => "network",
+    };
+    for resource in ["disk", "network", "processor"] {
+        out.with(&[("node", &id), ("resource", resource)]);
+        out.flag(
+            "node_slow",
+            "Whether this makes the node much slower than its peers.",
+            resource == culprit,
+        );
+    }
     for (operation, latencies) in REQUESTS.into_iter().zip(counters.requests) {
         out.with(&[("node", &id), ("operation", operation)]);
         out.histogram(

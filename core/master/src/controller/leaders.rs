@@ -1,6 +1,6 @@
 //! Plans leadership transfers.
 //!
-//! Leaders leave suspect replicas, and draining, stalled and slow nodes. For balance, a region's leadership moves to a voter
+//! Leaders leave suspect replicas, draining nodes, and the outliers of the failure detector. For balance, a region's leadership moves to a voter
 //! whose node leads at least two regions fewer. Until the first split the regions keep one leader node, which is faster.
 //! The regions of a local volume are led on its writer's machine instead.
 
@@ -8,6 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_schema::condition::{Fitness, Resource};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{Action, Cause};
@@ -124,8 +125,7 @@ impl Plan<'_, '_> {
             let is_fit = |target: &&ReplicaSurvey<'_>| {
                 target.stays && target.fault.is_none() && !survey.nodes[target.site].is_stalled()
             };
-            let is_slower =
-                |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
+            let fitness = |site: usize| survey.nodes[site].fitness();
             let uplinks = &survey.controller.uplinks;
             let voters = || info.replicas.iter().filter(|it| it.votes()).filter(is_fit);
             let rates = voters().map(|it| uplinks.rate(it.node));
@@ -133,15 +133,19 @@ impl Plan<'_, '_> {
             // Such a target would pass the leadership on, which could go in a circle.
             let is_avoided = |target: &ReplicaSurvey<'_>| {
                 uplinks.should_avoid(target.node, fastest)
-                    || voters().any(|other| is_slower(target.site, other.site))
+                    || fitness(target.site) > Fitness::Healthy
             };
             let targets = self.transfer_targets(info).filter(is_fit);
             let rank = |target: &&ReplicaSurvey<'_>| {
-                let (from, to) = (leader.site, target.site);
-                let drawbacks = self.drawbacks(info, target);
-                let disk = (is_slower(to, from), !is_slower(from, to));
+                let (to, drawbacks) = (target.site, self.drawbacks(info, target));
                 let is_away = !survey.is_home(info, to);
-                (drawbacks, disk, is_avoided(target), is_away, leads[to])
+                (
+                    drawbacks,
+                    fitness(to),
+                    is_avoided(target),
+                    is_away,
+                    leads[to],
+                )
             };
             let Some(target) = targets.min_by_key(rank) else {
                 continue;
@@ -158,10 +162,13 @@ impl Plan<'_, '_> {
                 .is_some_and(|own| own.fault.is_some())
             {
                 Cause::LeaderSuspect
-            } else if survey.nodes[from].is_stalled() {
+            } else if fitness(from) == Fitness::Stalled && fitness(to) < Fitness::Slow {
                 Cause::LeaderStalled
-            } else if is_slower(from, to) && is_worth_it {
-                Cause::LeaderSlowDisk
+            } else if fitness(from) == Fitness::Slow && fitness(to) < Fitness::Slow && is_worth_it {
+                match survey.nodes[from].condition.map(|it| it.resource) == Some(Resource::Disk) {
+                    true => Cause::LeaderSlowDisk,
+                    false => Cause::LeaderSlowResponses,
+                }
             } else if is_region
                 && !is_avoided(target)
                 && is_worth_it
@@ -170,9 +177,7 @@ impl Plan<'_, '_> {
             {
                 let cause = if uplinks.should_leave(leader.node, fastest) {
                     Cause::LeaderSlowUplink
-                } else if is_slower(to, from)
-                    || survey.is_home(info, from) && !survey.is_home(info, to)
-                {
+                } else if survey.is_home(info, from) && !survey.is_home(info, to) {
                     continue;
                 } else if survey.is_home(info, to) && !survey.is_home(info, from) {
                     Cause::Locality
@@ -215,9 +220,12 @@ impl Plan<'_, '_> {
         info: &GroupSurvey<'_>,
         target: &ReplicaSurvey<'_>,
     ) -> (bool, Option<Instant>, bool) {
-        let transfers = &self.survey.controller.transfers;
+        let (transfers, node) = (
+            &self.survey.controller.transfers,
+            &self.survey.nodes[target.site],
+        );
         (
-            self.survey.nodes[target.site].is_stalled(),
+            node.is_stalled() || node.fitness() >= Fitness::Slow,
             transfers.recent(self.survey.now, info.id, target.node),
             self.layout.is_full(target.site),
         )

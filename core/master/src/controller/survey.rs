@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::placement::{ALL_NODES_MAX, SSD};
@@ -95,6 +96,7 @@ pub(super) struct NodeSurvey<'a> {
     pub(super) is_ssd: bool,
     pub(super) domain: Domain,
     pub(super) vitals: Option<&'a Vitals>,
+    pub(super) condition: Option<Condition>,
     /// The replicas in its last heartbeat, if it has sent one.
     pub(super) reports: Option<&'a [ReplicaReport]>,
     /// Replicas placed on it.
@@ -114,13 +116,14 @@ impl NodeSurvey<'_> {
         self.vitals.is_some_and(|vitals| vitals.log_stalled)
     }
 
-    /// Whether its disk is noticeably slow, and several times slower than the other node's.
-    pub(super) fn is_slow_beside(&self, other: &Self) -> bool {
-        const SLOW_WRITE: Duration = Duration::from_millis(100);
-        let (Some(own), Some(other)) = (self.vitals, other.vitals) else {
-            return false;
-        };
-        own.write_time >= SLOW_WRITE && own.write_time / 4 >= other.write_time
+    /// How it compares with its peers. Without a detector, or without space, only its vitals show a stall.
+    pub(super) fn fitness(&self) -> Fitness {
+        let is_full = self.vitals.is_some_and(|vitals| vitals.free_bytes() == 0);
+        match self.condition {
+            Some(condition) if !(is_full && self.is_stalled()) => condition.fitness,
+            _ if self.is_stalled() => Fitness::Stalled,
+            _ => Fitness::Healthy,
+        }
     }
 }
 
@@ -295,6 +298,7 @@ impl<'a> Survey<'a> {
                 is_ssd: state.has_tag(*id, Some(SSD)),
                 domain: domains.of(*id),
                 vitals: controller.vitals.get(id),
+                condition: controller.conditions.of(*id),
                 reports: controller
                     .heartbeats
                     .get(id)

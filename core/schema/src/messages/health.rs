@@ -100,5 +100,13 @@ messages! {
             "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
+        DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",
+            "disk operations take {millis} ms on node {node} at {address}, much longer than on its peers, so leaders avoid it: check that disk";
+        NetworkSlow { millis: u64, node: NodeId, address: String } = "network_slow",
+            "messages are up to {millis} ms late on the links of node {node} at {address}, so leaders avoid it: check its network for packet loss";
+        LinkSlow { millis: u64, peer: NodeId, node: NodeId, address: String } = "link_slow",
+            "messages are up to {millis} ms late between node {peer} and node {node} at {address}, so leaders avoid both: check that link for packet loss";
+        ProcessorSlow { millis: u64, node: NodeId, address: String } = "processor_slow",
+            "timers fire {millis} ms late on node {node} at {address}, so leaders avoid it: check its CPU limit, its load and its swapping";
     }
 }

@@ -72,6 +72,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::HeartbeatWithUplink(..)
         | Call::HeartbeatWithShortage(..)
         | Call::ExtendedHeartbeat(..)
+        | Call::Probe(_)
         | Call::Direct(_)
         | Call::SealPlan(_)
         | Call::MountReports

@@ -63,3 +63,9 @@ pub(crate) struct StagedEntry {
     /// Identifies its append. An entry that replaces a truncated one has another number.
     pub(super) stage: u64,
 }
+
+impl<R: Runtime> Staged<R> {
+    pub(super) fn payload_bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.payload.len()).sum()
+    }
+}

@@ -193,18 +193,11 @@ impl<R: Runtime> LogState<R> {
         if self.is_out_of_space {
             return self.staged.len();
         }
-        let bytes = |append: &Staged<R>| {
-            append
-                .entries
-                .iter()
-                .map(|entry| entry.payload.len())
-                .sum::<usize>()
-        };
-        let half = self.staged.iter().map(bytes).sum::<usize>() / 2;
+        let half = self.staged.iter().map(Staged::payload_bytes).sum::<usize>() / 2;
         let (most, mut taken) = (half.max(ROUND_BYTES_MIN), 0);
         let round = self.staged.iter().take_while(|append| {
             let fits = taken < most;
-            taken += bytes(append);
+            taken += append.payload_bytes();
             fits
         });
         round.count()

@@ -1,12 +1,12 @@
 //! Tracks which groups the disk is stalling, and since when. Their leaders must stop sending (P2).
 //!
-//! A stalled disk stops every group of the node. A full disk stops only the groups that have a write waiting, since the
-//! others may free space.
+//! The failure detector decides that for a stalled disk. A full disk stops only the groups that have a write waiting, since
+//! the others may free space.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_collections::CompactCollect as _;
+use polyfs_collections::{CompactCollect as _, SortedSet};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
@@ -35,7 +35,10 @@ impl<R: Runtime> SharedLog<R> {
         let waiting = log_state.waiting_groups(now);
         // If the log fills up meanwhile, nothing can purge it, and every group stalls.
         let all = || log_state.is_full() || planted!("full_disk_stops_every_group");
-        log_state.stalled(now) || waiting.contains(&group) || (!waiting.is_empty() && all())
+        log_state.yielding.contains(&group)
+            || log_state.batch_lacks_space(now)
+            || waiting.contains(&group)
+            || (!waiting.is_empty() && all())
     }
 
     /// Whether any group has waited for too long.
@@ -43,7 +46,14 @@ impl<R: Runtime> SharedLog<R> {
     pub fn anything_stands_still(&self) -> bool {
         let now = self.inner.runtime.now().mono;
         let log_state = self.log_state();
-        log_state.stalled(now) || !log_state.waiting_groups(now).is_empty()
+        !log_state.yielding.is_empty()
+            || log_state.batch_lacks_space(now)
+            || !log_state.waiting_groups(now).is_empty()
+    }
+
+    /// Sets the groups that must not be led from here, because the disk is stalled and that of another voter is not.
+    pub fn set_yielding(&self, groups: SortedSet<GroupId>) {
+        self.log_state().yielding = groups;
     }
 
     /// Whether any group has waited for disk space for too long.
@@ -104,10 +114,12 @@ impl<R: Runtime> LogState<R> {
         self.write_time = sum / WRITES_AVERAGED;
     }
 
-    /// Whether the disk has kept a batch waiting for too long.
-    fn stalled(&self, now: Instant) -> bool {
-        self.writing_since
-            .is_some_and(|since| now.since(since) >= STALLED_DISK)
+    /// Whether a batch has waited for disk space for too long.
+    fn batch_lacks_space(&self, now: Instant) -> bool {
+        self.is_batch_refused
+            && self
+                .writing_since
+                .is_some_and(|since| now.since(since) >= STALLED_DISK)
     }
 
     /// The groups that have waited for disk space for too long.

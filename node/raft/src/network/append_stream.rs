@@ -14,9 +14,10 @@ use openraft::OptionalSend;
 use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
-use polyfs_net::conn::{Appended, Channel, Conn};
+use polyfs_net::conn::{Appended, Channel, Conn, Peer};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendHead, Ends, Message, Refused};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{
     ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
     SEND_QUEUE_BYTES_MAX,
@@ -57,7 +58,7 @@ const BUSY_FOR: Duration = Duration::from_secs(1);
 pub(super) const WINDOW: usize = 32;
 /// A stream with this much unsent waits for a response before it queues more.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// A stream fails after so many checks without progress, one per [`REQUEST_DEADLINE`].
+/// A stream fails after so many checks without progress, one per [`REQUEST_DEADLINE`], and later if disks are slow.
 const STALLED_CHECKS_MAX: u32 = 5;
 
 /// The sending end of a stream on its connection; closes it when dropped.
@@ -68,6 +69,13 @@ struct StreamSender {
 }
 
 impl StreamSender {
+    fn node(&self) -> Option<NodeId> {
+        match self.conn.peer() {
+            Peer::Node(peer) => Some(peer.node),
+            Peer::Mount => None,
+        }
+    }
+
     fn queued(&self) -> usize {
         self.conn.queued_in(Channel::Stream(self.stream))
     }
@@ -320,7 +328,11 @@ where
         } else {
             self.stalled_checks + 1
         };
-        if self.stalled_checks >= STALLED_CHECKS_MAX || planted!("appends_time_out_while_sent") {
+        let allowance = self.log.detector().allowance_for(self.sender.node());
+        let limit = REQUEST_DEADLINE * STALLED_CHECKS_MAX + allowance.commit();
+        if REQUEST_DEADLINE * self.stalled_checks >= limit
+            || planted!("appends_time_out_while_sent")
+        {
             self.chain.suspend(self.sender.ends.to);
             return Err("the follower makes no progress");
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_replication::detector::DiskWork;
 use polyfs_schema::ids::GroupId;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::{Checkpoint, CheckpointPlan, StoreError};
@@ -136,6 +137,7 @@ impl<R: Runtime> SharedState<R> {
             let synced = synced.entry(group).or_default();
             *synced = (*synced).max(index);
         }
+        let _timer = log.detector().time(DiskWork::Checkpoint);
         let made = self.inner.runtime.blocking(Lane::Checkpoint, move || {
             plan.commit(|group| synced.get(&group).copied().unwrap_or(0))
         });

@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
+use polyfs_replication::detector::DiskWork;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::time::Instant;
@@ -121,8 +122,10 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<oneshot::Receiver<Result<T, KvError>>, KvError> {
         let (view, holding) = self.view()?;
         let (state, (done, result)) = (self.clone(), oneshot::channel());
+        let timer = self.log.detector().time(DiskWork::Lookup);
         self.log.runtime().look_up(Box::new(move || {
             let _ = done.send(state.read_in(&view, holding, read));
+            drop(timer);
         }));
         Ok(result)
     }
@@ -151,6 +154,7 @@ impl<R: Runtime> GroupState<R> {
                 }
             });
         };
+        let _timer = self.log.detector().time(DiskWork::Lookup);
         self.shared.warm(Box::new(dry_run)).await;
     }
 }

@@ -10,6 +10,7 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{Refused, Reply};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::ChunkPart;
+use polyfs_replication::detector::DiskWork;
 use polyfs_schema::request::{Answer, DataReply};
 
 use super::{Event, Group, PendingRequest, refuse};
@@ -34,9 +35,10 @@ pub(super) fn dispatch<R: Runtime>(group: &Group<R>, pending: PendingRequest) {
         group.shared.fetching.fetch_sub(1, Ordering::AcqRel);
         return refuse(Event::Request(pending), Refused::Overloaded);
     }
-    let on_lane = group.clone();
+    let (on_lane, timer) = (group.clone(), group.shared.detector.time(DiskWork::Read));
     drop(group.shared.runtime.blocking(Lane::Read, move || {
         respond(&on_lane, pending, slow_part);
+        drop(timer);
         on_lane.shared.fetching.fetch_sub(1, Ordering::AcqRel);
     }));
 }

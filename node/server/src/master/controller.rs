@@ -81,6 +81,11 @@ impl<R: Runtime> ControllerDriver<R> {
                 let input = Input::SlowUplink(node, rate);
                 term_state.controller.handle_input(now, &state, input);
             }
+            if let Some(condition) = extras.condition {
+                term_state
+                    .controller
+                    .record_condition(now.mono, node, condition);
+            }
             if let Some(id) = boot_id {
                 term_state.controller.record_boot_id(node, id);
             }

@@ -18,6 +18,7 @@ use polyfs_raft::machines;
 use polyfs_raft::read_index::read_index;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::types::{GroupApplied, GroupCommand};
+use polyfs_replication::detector::Detector;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Now;
@@ -35,7 +36,7 @@ use crate::scan_interval::scan_interval;
 
 /// A status request reports group 0 as not committing after this time, which is well below the client's timeout.
 const COMMIT_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(600);
-/// The same where the regions' work may delay a commit.
+/// The most that slow disks or the regions' work extend it to.
 const BUSY_COMMIT_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(2500);
 
 /// Sessions are checked several times a second. A gap this long means that the master was suspended, paused or
@@ -181,11 +182,15 @@ impl<R: Runtime> MasterLeader<R> {
             session: SessionId::CLUSTER,
         };
         let round_trip = self.replica().map(|replica| replica.round_trip());
+        let detector = self.context.detector();
+        if detector.with(Detector::last_sync) * 2 >= BUSY_COMMIT_TIMEOUT {
+            // The disks work, but no command waits that long. The controller finds a group that never commits.
+            return self.read_index().await.is_some();
+        }
         let is_throttled = self.context.replica_context().lull.wakeups().is_throttled();
-        let base = if is_throttled || !self.scan_interval().is_zero() {
-            BUSY_COMMIT_TIMEOUT
-        } else {
-            COMMIT_TIMEOUT
+        let base = match is_throttled || !self.scan_interval().is_zero() {
+            true => BUSY_COMMIT_TIMEOUT,
+            false => BUSY_COMMIT_TIMEOUT.min(COMMIT_TIMEOUT + detector.allowance().commit()),
         };
         let timeout = base + round_trip.unwrap_or_default() * 2;
         let committed = R::Async::timeout(timeout, self.propose(no_op)).await;

@@ -1,4 +1,4 @@
-//! Detects a stalled or full disk, and makes the groups and the peers respond to it.
+//! Detects a full disk and reports it to the peers, and stops the heartbeats of groups that must not be led from here.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl<R: Runtime> DiskMonitor<R> {
         }
     }
 
-    /// P2: openraft's heartbeats need no disk, so a stalled disk must be detected here.
+    /// P2: openraft's heartbeats need no disk, so they must be stopped here.
     pub(crate) async fn watch_stalls(self: Arc<Self>) {
         let mut silent = SortedSet::new();
         while !self.context.is_stopped() {

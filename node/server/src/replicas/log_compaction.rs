@@ -18,6 +18,7 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::types::TypeConfig;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::forwarding::LOG_RETENTION;
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::FOLLOWER_KEEPS_LOG;
@@ -49,7 +50,7 @@ struct Span {
     slowest: Option<u64>,
     /// The same for the members that have responded recently.
     slowest_responsive: Option<u64>,
-    /// The same for those of them whose disks are not full.
+    /// The same for those of them whose disks are neither full nor stalled.
     slowest_with_space: Option<u64>,
 }
 
@@ -196,7 +197,12 @@ impl<R: Runtime> LogCompactor<R> {
             let (id, replica) = (group.replica().group(), group.replica());
             let is_full = |member| {
                 let node = || self.context.links().node_of(id, member);
-                !full_nodes.is_empty() && node().is_some_and(|node| full_nodes.contains(&node))
+                // A node with a stalled disk still acknowledges heartbeats, and stores as little as a full one.
+                let report = |node| self.context.detector().with(|it, now| it.peer(now, node));
+                node().is_some_and(|node| {
+                    full_nodes.contains(&node)
+                        || report(node).is_some_and(|it| it.fitness == Fitness::Stalled)
+                })
             };
             let span = Span::of(&replica.metrics().borrow_watched(), &is_full);
             reached.insert(id, span.applied);

@@ -7,6 +7,7 @@ pub(crate) mod database_check;
 pub(crate) mod directives;
 pub(crate) mod disk_faults;
 pub(crate) mod disk_monitor;
+pub(crate) mod failure_monitor;
 pub(crate) mod horizons;
 pub(crate) mod lifecycle;
 pub(crate) mod log_compaction;

@@ -3,6 +3,7 @@
 //! A graceful shutdown first transfers the node's leaderships, so that groups need not wait for an election timeout.
 //! That is only an optimisation: the remaining groups elect leaders as after a crash.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,6 +14,8 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
+use polyfs_schema::condition::Fitness;
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 
 use crate::context::Context;
@@ -25,6 +28,19 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Hands the groups that are led here to other voters, but only a few of the quiescent ones. It takes at most a second and a
 /// few round trips.
 pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
+    transfer_leaderships_to(context, groups, &|_| true).await;
+}
+
+/// The same, but only to the nodes that `may_lead` accepts.
+pub(crate) async fn transfer_leaderships_to<R: Runtime>(
+    context: &Context<R>,
+    groups: &Groups<R>,
+    may_lead: &(dyn Fn(NodeId) -> bool + Sync),
+) {
+    let fitness = |node| {
+        let report = context.detector().with(|it, now| it.peer(now, node));
+        may_lead(node).then_some(report.unwrap_or_default().fitness)
+    };
     let groups = groups.all();
     let led = groups
         .iter()
@@ -32,19 +48,31 @@ pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, group
         .filter(|it| it.is_leader());
     let (quiescent, mut chosen): (Vec<_>, Vec<_>) = led.partition(|it| it.is_quiet());
     chosen.extend(quiescent.into_iter().take(UNPACED_REPLICAS_MAX));
-    let all = join_all(chosen.into_iter().map(transfer_leadership));
+    let all = join_all(
+        chosen
+            .into_iter()
+            .map(|it| transfer_leadership(context, it, &fitness)),
+    );
     let _ = R::Async::timeout(context.links().deadline(TRANSFER_TIMEOUT), all).await;
 }
 
-/// Transfers to the responsive voter with the longest log, and waits until another replica leads.
-async fn transfer_leadership<R: Runtime>(replica: &Replica<R>) -> Option<()> {
+/// Transfers to the fittest responsive voter, preferring a long log, and waits until another replica leads.
+async fn transfer_leadership<R: Runtime>(
+    context: &Context<R>,
+    replica: &Replica<R>,
+    fitness: &(dyn Fn(NodeId) -> Option<Fitness> + Sync),
+) -> Option<()> {
     leader_report(replica)?;
     replica.rouse().await;
     let (own, answering) = (replica.id(), replica.answering());
     let others = leader_report(replica)?.members.into_iter();
     let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
     let targets = others.filter(|member| answering.contains(&member.replica.0));
-    let target = targets.max_by_key(|member| member.matched)?.replica;
+    let ranked = targets.filter_map(|member| {
+        let node = context.links().node_of(replica.group(), member.replica)?;
+        Some((Reverse(fitness(node)?), member.matched, member.replica))
+    });
+    let (.., target) = ranked.max()?;
     let (raft, mut metrics) = (replica.raft(), replica.metrics());
     raft.trigger().transfer_leader(target.0).await.ok()?;
     loop {

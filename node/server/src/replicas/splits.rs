@@ -98,7 +98,7 @@ impl<R: Runtime> Splits<R> {
             let written = raft.client_write(command);
             // The next heartbeat reports the result to the master.
             let _ =
-                R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), written).await;
+                R::Async::timeout(self.context.commit_deadline(REQUEST_DEADLINE), written).await;
         }
     }
 

@@ -18,17 +18,25 @@ const SKIPPED_POLLS_MAX: u32 = 2;
 const OVERLOADED_SKIPPED_POLLS_MAX: u32 = 20;
 /// The timer whose lateness is measured. It is too short to be aligned.
 const PROBE: Duration = Duration::from_millis(10);
+/// How much later than requested an aligned timer may be due.
+const ALIGNMENT: Duration = Duration::from_millis(64);
 
-/// Measures the executor's delay while many replicas are awake or any waits, until the node stops.
+/// Measures the executor's delay until the node stops; exactly while many replicas are awake or any waits.
 pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
     let (runtime, lull) = (context.runtime(), &context.replica_context().lull);
     while !context.is_stopped() {
+        let latest = runtime.now().mono + RAFT_HEARTBEAT + ALIGNMENT;
         runtime.rest(RAFT_HEARTBEAT).await;
-        let due = runtime.now().mono + PROBE;
+        let woke = runtime.now().mono;
         if lull.can_shed_load() || !lull.wakeups().is_empty() {
             runtime.sleep(PROBE).await;
         }
-        lull.record_delay(runtime.now().mono.since(due));
+        let delay = runtime.now().mono.since(woke + PROBE);
+        lull.record_delay(delay);
+        let lateness = delay.max(woke.since(latest));
+        context
+            .detector()
+            .with(|it, now| it.timer_fired(now, lateness));
     }
 }
 

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::format;
 use std::string::{String, ToString};
-use std::time::Duration;
 use std::vec;
 
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Place;
 use polyfs_seeds::Sweep;
@@ -100,7 +100,8 @@ pub(super) struct Elastic {
     pub(super) unreached: BTreeSet<NodeId>,
     /// Replicas without free space for their next entry.
     pub(super) stuck: BTreeSet<ReplicaId>,
-    pub(super) write_times: BTreeMap<NodeId, Duration>,
+    /// The verdicts of the nodes' failure detectors.
+    pub(super) fitness: BTreeMap<NodeId, Fitness>,
     /// The bytes per second of the nodes that report a slow uplink.
     pub(super) uplinks: BTreeMap<NodeId, u64>,
     pub(super) versions: BTreeMap<NodeId, String>,
@@ -134,11 +135,6 @@ impl World {
                 .cloned()
                 .unwrap_or_default(),
             log_stalled: self.elastic.stalled.contains(&node),
-            write_time: *self
-                .elastic
-                .write_times
-                .get(&node)
-                .unwrap_or(&Duration::ZERO),
             ..Vitals::default()
         }
     }
@@ -587,17 +583,32 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
     let mut world = filled(2, 3, 8);
     // Until the leaders of the new regions are spread.
     (0..200).for_each(|_| world.step());
-    let (before, slow) = (world.leads(), Duration::from_millis(200));
-    world.elastic.write_times = (1..=3).map(|node| (NodeId(node), slow)).collect();
+    let (before, slow) = (world.leads(), Fitness::Slow);
+    world.elastic.fitness = (1..=3).map(|node| (NodeId(node), slow)).collect();
     (0..100).for_each(|_| world.step());
     assert_eq!(world.leads(), before);
-    world.elastic.write_times = BTreeMap::from([(NodeId(2), slow)]);
+    world
+        .elastic
+        .fitness
+        .extend([1, 3].map(|node| (NodeId(node), Fitness::Healthy)));
     (0..100).for_each(|_| world.step());
-    for _ in 0..200 {
+    let status = world
+        .controller
+        .typed_status(NodeId(1), &world.state, true, world.now().mono)
+        .status;
+    assert_eq!(status.health, health::Verdict::Degraded);
+    assert!(
+        matches!(&status.why[..], [why] if why.contains("900 ms on node n2")),
+        "{status:?}"
+    );
+    for step in 0..200 {
+        if step == 100 {
+            world.elastic.fitness.insert(NodeId(2), Fitness::Recovering);
+        }
         world.step();
         assert_eq!(world.leads()[1], 0, "balancing returns no leader to it");
     }
-    world.elastic.write_times.clear();
+    world.elastic.fitness.insert(NodeId(2), Fitness::Healthy);
     (0..200).for_each(|_| world.step());
     assert!(world.leads()[1] > 0);
 }

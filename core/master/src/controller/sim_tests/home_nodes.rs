@@ -88,12 +88,11 @@ fn leaders_come_to_rest_with_any_mix_of_disks_and_uplinks() {
     for seed in polyfs_seeds::wanted(0..20) {
         let mut world = balanced(seed);
         for node in (1..=3).map(NodeId) {
-            let (rate, millis) = (MBIT << world.rng.below(7), 50 << world.rng.below(4));
+            use polyfs_schema::condition::Fitness::{Healthy, Recovering, Slow, Stalled};
+            let (rate, drawn) = (MBIT << world.rng.below(7), world.rng.below(4));
+            let fitness = [Healthy, Recovering, Slow, Stalled][usize::try_from(drawn).unwrap()];
             world.elastic.uplinks.insert(node, rate);
-            world
-                .elastic
-                .write_times
-                .insert(node, Duration::from_millis(millis));
+            world.elastic.fitness.insert(node, fitness);
         }
         world.run(350);
         let before = terms(&world);

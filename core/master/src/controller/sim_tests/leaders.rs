@@ -74,8 +74,8 @@ fn a_slow_leader_tries_another_target() {
         world.elastic.unreached.insert(followers[unreached]);
         world
             .elastic
-            .write_times
-            .insert(leader, Duration::from_secs(1));
+            .fitness
+            .insert(leader, polyfs_schema::condition::Fitness::Slow);
         world.run(150);
         assert_eq!(nodes_of(&world, group).0, followers[1 - unreached]);
     }

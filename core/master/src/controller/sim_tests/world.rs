@@ -419,6 +419,11 @@ impl World {
                 };
                 self.controller.shortages.record(node, shortage);
             }
+            if let Some(fitness) = self.elastic.fitness.get(&node) {
+                let delay = Duration::from_millis(900);
+                let condition = Condition::new(*fitness, Default::default(), delay);
+                self.controller.record_condition(now.mono, node, condition);
+            }
             if let Some(rate) = self.elastic.uplinks.get(&node) {
                 self.controller.uplinks.record(now.mono, node, *rate);
             }

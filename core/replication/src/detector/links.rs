@@ -1,0 +1,153 @@
+//! The delays of the links to a few peers, and those peers' reports.
+//!
+//! A probe shares its connection with all other traffic, so it waits for every retransmission in either direction. Both ends
+//! see a late link. It is the fault of the end whose other links are late too, and otherwise of both.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_collections::SortedMap;
+use polyfs_schema::condition::{PeerReport, Resource};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::time::Instant;
+
+use super::RESPONSE_LATE;
+use super::gauge::Gauge;
+
+/// The number of links that are measured.
+const MEASURED_MAX: usize = 4;
+/// An older report is ignored: its peer may be down.
+const REPORT_LIFE: Duration = Duration::from_secs(3);
+/// A longer round trip becomes the norm after one to two of these. A distant node is not at fault.
+const BASELINE_PERIOD: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Default)]
+struct Peer {
+    is_measured: bool,
+    probe_sent: Option<Instant>,
+    /// The start of the current period, and the shortest round trips in it and in the one before.
+    baseline: Option<(Instant, [Duration; 2])>,
+    /// The round trips in excess of twice the baseline.
+    delays: Gauge,
+    report: Option<(Instant, PeerReport)>,
+    /// The report is not the peer's own.
+    is_assumed: bool,
+}
+
+impl Peer {
+    fn report(&self, now: Instant) -> Option<&PeerReport> {
+        let (at, report) = self.report.as_ref()?;
+        (now.since(*at) < REPORT_LIFE).then_some(report)
+    }
+
+    fn record(&mut self, now: Instant, round_trip: Duration) {
+        let (began, least) = self.baseline.get_or_insert((now, [round_trip; 2]));
+        if now.since(*began) >= BASELINE_PERIOD {
+            (*began, *least) = (now, [round_trip, least[0]]);
+        }
+        least[0] = least[0].min(round_trip);
+        let usual = least[0].min(least[1]) * 2;
+        self.delays.record(now, round_trip.saturating_sub(usual));
+    }
+}
+
+/// The peers of one node.
+#[derive(Debug, Default)]
+pub(super) struct PeerLinks(SortedMap<NodeId, Peer>);
+
+impl PeerLinks {
+    pub(super) fn begin_probes(
+        &mut self,
+        now: Instant,
+        peers: &[NodeId],
+        all: bool,
+    ) -> Vec<NodeId> {
+        self.0.retain(|node, peer| {
+            peer.is_measured = false;
+            let is_recent = |(at, _): (Instant, _)| now.since(at) < BASELINE_PERIOD;
+            peer.probe_sent.is_some() || peer.report.is_some_and(is_recent) || peers.contains(node)
+        });
+        let count = if all { peers.len() } else { MEASURED_MAX };
+        let mut due = Vec::new();
+        for (rank, node) in peers.iter().take(count).enumerate() {
+            let peer = self.0.entry(*node).or_default();
+            peer.is_measured = rank < MEASURED_MAX;
+            if peer.probe_sent.is_none() {
+                peer.probe_sent = Some(now);
+                due.push(*node);
+            }
+        }
+        due
+    }
+
+    pub(super) fn probe_ended(&mut self, now: Instant, node: NodeId, report: Option<PeerReport>) {
+        let peer = self.0.entry(node).or_default();
+        if let Some((sent, report)) = peer.probe_sent.take().zip(report) {
+            peer.record(now, now.since(sent));
+            self.receive(now, node, report);
+        }
+    }
+
+    pub(super) fn receive(&mut self, now: Instant, node: NodeId, report: PeerReport) {
+        let peer = self.0.entry(node).or_default();
+        (peer.report, peer.is_assumed) = (Some((now, report)), false);
+    }
+
+    pub(super) fn assume_healthy(&mut self, now: Instant, node: NodeId) {
+        let peer = self.0.entry(node).or_default();
+        (peer.report, peer.is_assumed) = (Some((now, PeerReport::default())), true);
+    }
+
+    pub(super) fn report_of(&self, now: Instant, node: NodeId) -> Option<PeerReport> {
+        self.0.get(&node)?.report(now).copied()
+    }
+
+    /// The recent reports of the peers that share a group with this node, and whether each is the peer's own.
+    pub(super) fn reports(&self, now: Instant) -> impl Iterator<Item = (bool, &PeerReport)> {
+        let probed = self.0.values();
+        let probed = probed.filter(|it| it.baseline.is_some() || it.is_assumed);
+        probed.filter_map(move |peer| Some((!peer.is_assumed, peer.report(now)?)))
+    }
+
+    /// The measured links to peers that respond.
+    fn measured(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Gauge, &PeerReport)> {
+        let measured = self.0.iter().filter(|(_, peer)| peer.is_measured);
+        measured.filter_map(move |(node, peer)| Some((*node, &peer.delays, peer.report(now)?)))
+    }
+
+    /// Those of them whose peers take no blame.
+    fn own(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Gauge)> {
+        let own = self.measured(now);
+        let own = own.filter(|(.., report)| !report.delays_links);
+        own.map(|(node, delays, _)| (node, delays))
+    }
+
+    pub(super) fn are_mostly_late(&self, now: Instant) -> bool {
+        let late = self.measured(now);
+        let late = late.filter(|(_, delays, _)| delays.longest(now) >= RESPONSE_LATE);
+        late.count() * 2 > self.measured(now).count()
+    }
+
+    /// The repeated delay of its best link, if that is late.
+    pub(super) fn least_delay(&self, now: Instant) -> Duration {
+        let delays = self.measured(now).map(|(_, it, _)| it.repeated(now));
+        let least = delays.min().filter(|it| *it >= RESPONSE_LATE);
+        least.unwrap_or_default()
+    }
+
+    pub(super) fn longest_own_delay(&self, now: Instant) -> Duration {
+        let delays = self.own(now).map(|(_, delays)| delays.longest(now));
+        delays.max().unwrap_or_default()
+    }
+
+    /// The worst ongoing delay that no peer takes the blame for.
+    pub(super) fn own_fault(&self, now: Instant) -> Option<(Resource, Duration)> {
+        let ongoing =
+            |(node, delays): (_, &Gauge)| Some((delays.ongoing(now, RESPONSE_LATE)?, node));
+        let (delay, node) = self.own(now).filter_map(ongoing).max()?;
+        match self.are_mostly_late(now) {
+            true => Some((Resource::Network, delay)),
+            false => Some((Resource::Link(node), delay)),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The detectors of three nodes, under faults of disks, links and processors.
+
+use super::*;
+use crate::rng::Rng;
+
+const STEP: Duration = Duration::from_millis(10);
+const TICK_STEPS: u64 = 25;
+const NODES: [usize; 3] = [0, 1, 2];
+
+const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Each node does one kind of disk work without a break, and probes the others.
+struct World {
+    rng: Rng,
+    now: Instant,
+    steps: u64,
+    nodes: [Detector; 3],
+    work: DiskWork,
+    disk_times: [Duration; 3],
+    began: [Option<Instant>; 3],
+    timer_lateness: [Duration; 3],
+    /// The percentage of probes that wait for a retransmission, and the usual round trip, for each pair.
+    links: [[(u64, Duration); 3]; 3],
+    probes: Vec<(Instant, usize, usize)>,
+    /// The worst verdict of each node so far.
+    worst: [Fitness; 3],
+}
+
+impl World {
+    fn new(seed: u64, work: DiskWork) -> Self {
+        Self {
+            rng: Rng::new(seed),
+            now: Instant(0),
+            steps: 0,
+            nodes: NODES.map(|_| Detector::new(Instant(0))),
+            work,
+            disk_times: [STEP; 3],
+            began: [None; 3],
+            timer_lateness: [Duration::ZERO; 3],
+            links: Default::default(),
+            probes: Vec::new(),
+            worst: Default::default(),
+        }
+    }
+
+    fn warm(seed: u64, work: DiskWork) -> Self {
+        let mut world = Self::new(seed, work);
+        world.run(millis(2000));
+        world
+    }
+
+    fn set_link(&mut self, (a, b): (usize, usize), percent: u64, round_trip: Duration) {
+        (self.links[a][b], self.links[b][a]) = ((percent, round_trip), (percent, round_trip));
+    }
+
+    fn run(&mut self, span: Duration) -> [Fitness; 3] {
+        let end = self.now + span;
+        while self.now < end {
+            (self.now, self.steps) = (self.now + STEP, self.steps + 1);
+            for node in NODES {
+                self.work(node);
+                if self.steps.is_multiple_of(TICK_STEPS) {
+                    self.tick(node);
+                }
+            }
+            let now = self.now;
+            for (_, from, to) in self.probes.extract_if(.., |it| it.0 <= now) {
+                let report = self.nodes[from].report(now);
+                let response = self.nodes[to].respond(now, NodeId(from as u64), report);
+                self.nodes[from].probe_ended(now, NodeId(to as u64), Some(response));
+            }
+        }
+        NODES.map(|node| self.nodes[node].condition().fitness)
+    }
+
+    fn work(&mut self, node: usize) {
+        let (now, detector) = (self.now, &mut self.nodes[node]);
+        detector.note_request(now);
+        if self.began[node].is_some_and(|at| now.since(at) >= self.disk_times[node]) {
+            detector.end(now, self.work);
+            self.began[node] = None;
+        }
+        if self.began[node].is_none() {
+            detector.begin(now, self.work);
+            self.began[node] = Some(now);
+        }
+    }
+
+    fn tick(&mut self, node: usize) {
+        let (now, detector) = (self.now, &mut self.nodes[node]);
+        detector.timer_fired(now, self.timer_lateness[node]);
+        let others = [1, 2].map(|offset| NodeId((node as u64 + offset) % 3));
+        for peer in detector.begin_probes(now, &others) {
+            let peer = usize::try_from(peer.0).unwrap();
+            let (percent, mut delay) = self.links[node][peer];
+            delay += self.timer_lateness[node] + self.timer_lateness[peer];
+            while self.rng.below(100) < percent {
+                delay += millis(210);
+            }
+            self.probes.push((now + delay, node, peer));
+        }
+        self.worst[node] = self.worst[node].max(detector.judge(now, false).fitness);
+    }
+
+    fn resource(&self, node: usize) -> Resource {
+        self.nodes[node].condition().resource
+    }
+}
+
+use Fitness::{Healthy, Recovering, Slow, Stalled};
+
+#[test]
+fn every_kind_of_disk_work_can_stall_a_node() {
+    use DiskWork::{Checkpoint, Log, Lookup, Payloads, Read};
+    for work in [Log, Payloads(1 << 20), Read, Lookup, Checkpoint] {
+        let mut world = World::warm(0, work);
+        world.disk_times[0] = Duration::MAX;
+        let limit = STALLED_DISK * work.queue_and_weight().1;
+        assert_eq!(world.run(limit - millis(100)), [Healthy; 3], "{work:?}");
+        assert_eq!(world.run(millis(400)), [Stalled, Healthy, Healthy]);
+        assert!(world.nodes[0].yields_to(world.now, NodeId(1)));
+        world.disk_times[0] = STEP;
+        assert_eq!(world.run(millis(300))[0], Recovering);
+        assert_eq!(world.run(HOLD_DOWN_MIN), [Healthy; 3]);
+    }
+}
+
+#[test]
+fn disks_that_are_slow_everywhere_extend_the_deadlines_instead() {
+    for sync in [200, 500, 2000, 5000].map(millis) {
+        let mut world = World::warm(0, DiskWork::Log);
+        world.disk_times = [sync, sync * 3 / 4, sync * 5 / 4];
+        world.run(millis(60_000));
+        assert_eq!(world.worst, [Healthy; 3], "a node yields to equal peers");
+        assert!(world.nodes[0].allowance(world.now).commit() >= sync * 3);
+    }
+}
+
+#[test]
+fn a_slow_disk_is_an_outlier_but_one_hiccup_is_not() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.disk_times[1] = millis(600);
+    world.run(millis(700));
+    world.disk_times[1] = STEP;
+    world.run(WINDOW);
+    assert_eq!(world.worst, [Healthy; 3]);
+    world.disk_times[1] = millis(200);
+    assert_eq!(world.run(millis(1500)), [Healthy, Slow, Healthy]);
+}
+
+#[test]
+fn a_stall_is_found_although_the_peers_have_had_stalls() {
+    let mut world = World::warm(0, DiskWork::Log);
+    for node in NODES {
+        world.disk_times[node] = Duration::MAX;
+        assert_eq!(world.run(COMMON_STALL + millis(500))[node], Stalled);
+        world.disk_times[node] = STEP;
+        world.run(millis(1000));
+    }
+}
+
+#[test]
+fn a_lossy_node_takes_the_blame_for_its_links() {
+    for seed in polyfs_seeds::wanted(0..50) {
+        let mut world = World::warm(seed, DiskWork::Log);
+        for peer in [1, 2] {
+            world.set_link((0, peer), 28, Duration::ZERO);
+        }
+        let verdicts = world.run(millis(8000));
+        assert_eq!(verdicts[0], Slow, "seed {seed}");
+        assert_eq!(world.resource(0), Resource::Network, "seed {seed}");
+        world.run(millis(60_000));
+        assert!(
+            world.worst.contains(&Healthy),
+            "seed {seed}: no target is left"
+        );
+    }
+}
+
+#[test]
+fn both_ends_of_one_lossy_link_name_it() {
+    for seed in polyfs_seeds::wanted(0..20) {
+        let mut world = World::warm(seed, DiskWork::Log);
+        world.set_link((0, 1), 40, Duration::ZERO);
+        world.run(millis(12_000));
+        assert_eq!(world.worst, [Slow, Slow, Healthy], "seed {seed}");
+        assert_eq!(world.resource(0), Resource::Link(NodeId(1)));
+    }
+}
+
+#[test]
+fn a_distant_node_is_healthy_and_a_new_distance_becomes_the_norm() {
+    let set_distance = |world: &mut World| {
+        for peer in [1, 2] {
+            world.set_link((0, peer), 0, millis(300));
+        }
+    };
+    let mut world = World::new(0, DiskWork::Log);
+    set_distance(&mut world);
+    world.run(millis(30_000));
+    assert_eq!(world.worst, [Healthy; 3]);
+    let mut world = World::warm(0, DiskWork::Log);
+    set_distance(&mut world);
+    assert_eq!(world.run(millis(5000)), [Slow, Healthy, Healthy]);
+    assert_eq!(world.run(millis(660_000)), [Healthy; 3]);
+}
+
+#[test]
+fn a_starved_node_is_an_outlier_unless_all_are_starved() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.timer_lateness[2] = millis(300);
+    assert_eq!(world.run(millis(3000)), [Healthy, Healthy, Slow]);
+    assert_eq!(world.resource(2), Resource::Processor);
+    assert!(world.nodes[0].allowance(world.now).request().is_zero());
+    let mut world = World::warm(0, DiskWork::Log);
+    world.timer_lateness = [millis(300); 3];
+    world.run(millis(30_000));
+    assert_eq!(world.worst, [Healthy; 3]);
+    assert!(world.nodes[0].allowance(world.now).request() >= millis(1200));
+}
+
+#[test]
+fn a_pause_of_the_process_is_not_blamed_on_the_disk() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.now = world.now + millis(35_000);
+    assert!(!world.nodes[0].is_disk_overdue(world.now));
+    world.run(WINDOW);
+    assert_eq!(world.worst, [Healthy; 3]);
+}
+
+/// Reads are slow wherever the leader is, as on equal hard disks.
+#[test]
+fn a_delay_that_follows_the_leader_moves_it_ever_more_rarely() {
+    let mut world = World::warm(0, DiskWork::Read);
+    let (mut leader, mut moves) = (0, 0);
+    for _ in 0..3600 {
+        world.disk_times = NODES.map(|node| if node == leader { millis(200) } else { STEP });
+        let verdicts = world.run(millis(1000));
+        if verdicts[leader] >= Slow {
+            leader = NODES.into_iter().min_by_key(|it| verdicts[*it]).unwrap();
+            moves += 1;
+        }
+    }
+    assert!(
+        (2..=30).contains(&moves),
+        "leaders flap: {moves} moves in an hour"
+    );
+}
+
+#[test]
+fn an_idle_node_probes_only_for_a_busy_peer() {
+    let (mut idle, mut busy) = (Detector::new(Instant(0)), Detector::new(Instant(0)));
+    let mut now = Instant(0);
+    idle.respond(now, NodeId(1), busy.report(now));
+    assert!(!idle.is_active(now));
+    busy.note_request(now);
+    assert!(!idle.respond(now, NodeId(1), busy.report(now)).is_busy);
+    assert!(idle.is_active(now));
+    while busy.is_active(now) {
+        now = now + GAP_MAX;
+        idle.judge(now, false);
+    }
+    assert!(!idle.is_active(now) && now.since(Instant(0)) <= BUSY_FOR);
+}

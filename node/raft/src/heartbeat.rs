@@ -1,0 +1,57 @@
+//! Acknowledges a heartbeat without waiting for the disk (P2).
+//!
+//! openraft responds to any append only once all earlier ones are durable. With slow disks, the leader would lose its lease
+//! and confirm no read. But a heartbeat claims only what is durable already: the leader's term, and the entry that it names.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{Either, select};
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft_rt::{AsyncRuntime, Instant as _};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::planted;
+
+use crate::consensus::Raft;
+use crate::state::GroupState;
+use crate::types::{TypeConfig, term_of};
+
+/// A healthy disk takes less, and the heartbeat then needs no second call to Raft.
+const DISK_WAIT: Duration = Duration::from_millis(25);
+
+/// Passes an append to Raft, and returns its response as early as that is known.
+pub(crate) async fn append<R: Runtime>(
+    raft: &Raft<R>,
+    state: &GroupState<R>,
+    request: AppendEntriesRequest<TypeConfig<R>>,
+) -> Result<AppendEntriesResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
+    let (vote, arrived) = (request.vote, <R::Async as AsyncRuntime>::Instant::now());
+    // The vote for a leader is saved before any entry of its term.
+    let named = request
+        .prev_log_id
+        .filter(|id| term_of(*id) == vote.leader_id.term);
+    let named =
+        named.filter(|_| request.entries.is_empty() && !planted!("heartbeats_wait_for_disk"));
+    let mut appending = std::pin::pin!(raft.append_entries(request));
+    let Some(named) = named else {
+        return appending.await;
+    };
+    if let Ok(response) = R::Async::timeout(DISK_WAIT, &mut appending).await {
+        return response;
+    }
+
+    // Raft renews the leader's lease when it accepts the request, and grants no vote until that has expired.
+    let is_accepted = std::pin::pin!(raft.with_raft_state(move |raft| {
+        *raft.vote_ref() == vote && raft.vote_last_modified() >= Some(arrived)
+    }));
+    match select(appending, is_accepted).await {
+        Either::Left((response, _)) => response,
+        Either::Right((Ok(true), _))
+            if matches!(state.is_durable(named).now_or_never(), Some(Ok(true))) =>
+        {
+            Ok(AppendEntriesResponse::Success)
+        }
+        Either::Right((_, appending)) => appending.await,
+    }
+}

@@ -1,0 +1,169 @@
+//! Drives the node's [failure detector](polyfs_replication::detector): sends its probes, and gives up the leaderships of a
+//! stalled node. The master moves those of a slow one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_collections::{CompactSort as _, SortedSet};
+use polyfs_net::conn::Conn;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Reply};
+use polyfs_raft::replica::Replica;
+use polyfs_replication::detector::Detector;
+use polyfs_schema::condition::{Condition, Fitness};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::RAFT_HEARTBEAT;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use crate::context::Context;
+use crate::group::Group;
+use crate::groups::Groups;
+use crate::master_client::MasterClient;
+use crate::replicas::shutdown;
+
+/// A stalled node falls silent after it has had this long to transfer its leaderships.
+const TRANSFER_TIME: Duration = Duration::from_millis(400);
+/// How often the list of peers is rebuilt.
+const PEERS_LIFE: Duration = Duration::from_secs(1);
+
+/// Watches a node's own performance.
+pub(crate) struct FailureMonitor<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    master_client: Arc<MasterClient<R>>,
+    /// The nodes with a voter of an awake group, in ring order from this one, and when that list expires.
+    peers: (Vec<NodeId>, Instant),
+    stalled_since: Option<Instant>,
+}
+
+impl<R: Runtime> FailureMonitor<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        master_client: &Arc<MasterClient<R>>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            master_client: Arc::clone(master_client),
+            peers: Default::default(),
+            stalled_since: None,
+        }
+    }
+
+    /// Runs until the node stops, and never waits for the disk.
+    pub(crate) async fn run(mut self) {
+        let detector = self.context.detector().clone();
+        let mut last = Fitness::Healthy;
+        while !self.context.is_stopped() {
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            if detector.with(Detector::is_active) {
+                self.send_probes();
+            }
+            let is_crowded = self.context.replica_context().lull.can_shed_load();
+            let condition = detector.with(|it, now| it.judge(now, is_crowded));
+            if condition.fitness != last {
+                log_change(last, condition);
+                self.master_client.contact().hurry();
+            }
+            last = condition.fitness;
+            self.yield_if(last == Fitness::Stalled && !planted!("heartbeats_without_disk"));
+        }
+    }
+
+    fn other_voters(&self, replica: &Replica<R>) -> impl Iterator<Item = NodeId> {
+        let (group, own) = (replica.group(), replica.id());
+        let others = replica.state().voters().into_iter();
+        let others = others.filter(move |voter| *voter != own);
+        others.filter_map(move |voter| self.context.links().node_of(group, voter))
+    }
+
+    fn send_probes(&mut self) {
+        let (now, me) = (self.context.runtime().now().mono, self.context.identity());
+        if now >= self.peers.1 {
+            let groups = self.groups.awake_and([]);
+            let voters = groups.iter().flat_map(|it| self.other_voters(it.replica()));
+            let mut peers = Vec::from_iter(SortedSet::from_iter(voters));
+            peers.compact_sort_by_key(|node| node.0.wrapping_sub(me.node.0));
+            self.peers = (peers, now + PEERS_LIFE);
+        }
+        let (links, detector) = (self.context.links(), self.context.detector());
+        let (mut nodes, mut conns) = (Vec::new(), Vec::new());
+        for node in self.peers.0.iter().copied() {
+            match links.to(node) {
+                Some(conn) if conn.peer_knows(Level::FAILURE_DETECTOR) => {
+                    nodes.push(node);
+                    conns.push(conn);
+                }
+                Some(_) => detector.with(|it, now| it.assume_healthy(now, node)),
+                None => {}
+            }
+        }
+        let due = detector.with(|it, now| it.begin_probes(now, &nodes));
+        for (node, conn) in nodes.into_iter().zip(conns) {
+            if due.contains(&node) {
+                self.probe(node, &conn);
+            }
+        }
+    }
+
+    fn probe(&self, node: NodeId, conn: &Conn) {
+        let detector = self.context.detector().clone();
+        let call = Call::Probe(detector.with(Detector::report));
+        let answer = move |reply, _| {
+            let report = match reply {
+                Reply::Probe(report) => Some(report),
+                _ => None,
+            };
+            detector.with(|it, now| it.probe_ended(now, node, report));
+        };
+        conn.ask(call, vec![], Box::new(answer));
+    }
+
+    /// A transfer is quick, but may fail and leaves out most quiescent groups. Silence makes the others elect a leader (P2).
+    fn yield_if(&mut self, is_stalled: bool) {
+        let now = self.context.runtime().now().mono;
+        match (is_stalled, self.stalled_since) {
+            (false, None) => {}
+            (false, Some(_)) => {
+                self.stalled_since = None;
+                self.context.log().set_yielding(SortedSet::new());
+            }
+            (true, None) => {
+                self.stalled_since = Some(now);
+                let (context, groups) = (Arc::clone(&self.context), Arc::clone(&self.groups));
+                self.context.spawn(async move {
+                    let is_better =
+                        |node| context.detector().with(|it, now| it.yields_to(now, node));
+                    shutdown::transfer_leaderships_to(&context, &groups, &is_better).await;
+                });
+            }
+            (true, Some(since)) if now.since(since) >= TRANSFER_TIME => {
+                let detector = self.context.detector();
+                let is_better = |node| detector.with(|it, now| it.yields_to(now, node));
+                let groups = self.groups.all();
+                let replicas = groups.iter().map(Group::replica);
+                let yielding = replicas.filter(|it| self.other_voters(it).any(is_better));
+                let yielding = yielding.map(Replica::group).collect();
+                self.context.log().set_yielding(yielding);
+            }
+            (true, Some(_)) => {}
+        }
+    }
+}
+
+fn log_change(last: Fitness, condition: Condition) {
+    let (fitness, resource, delay) = (condition.fitness, condition.resource, condition.delay);
+    if fitness >= Fitness::Slow && last < Fitness::Slow {
+        tracing::warn!(
+            ?fitness,
+            ?resource,
+            ?delay,
+            "node is much slower than its peers; its leaders are moving away"
+        );
+    } else {
+        tracing::info!(?fitness, ?resource, ?delay, "node's condition has changed");
+    }
+}
