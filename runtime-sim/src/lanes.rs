@@ -2,21 +2,29 @@
 //!
 //! A lane is a task that takes one piece of work after the other. The work itself runs in no time at all, but somewhere
 //! inside the delay that the disk asks for, so that a crash may find it done and not yet answered, or not yet done.
+//! The answer also waits for the slow operations that the work has used ([`Drive::set_latency`]).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Lane;
 
-use crate::disk::Drive;
+use crate::disk::{DiskOperation, Drive, Usage};
 use crate::executor::Sleep;
-use crate::{chance, context};
+use crate::{chance, context, true_time};
 
-/// Does the work and returns what tells its result.
-pub(crate) type Job = Box<dyn FnOnce() -> Answer + Send>;
+/// A piece of blocking work.
+pub(crate) struct Job {
+    /// Does the work and returns what tells its result.
+    pub(crate) work: Box<dyn FnOnce() -> Answer + Send>,
+    /// It reads file data and sends the response itself, so it must wait for a slow read before it runs.
+    pub(crate) serves_read: bool,
+}
+
 pub(crate) type Answer = Box<dyn FnOnce() + Send>;
 
 /// The lanes of one boot of a machine.
@@ -90,7 +98,18 @@ async fn run(drive: &Drive, lane: Lane, job: Job) {
     ));
     wait(before).await;
     wait_while_stalled(drive, lane).await;
-    let answer = job();
+    if job.serves_read {
+        let mut read = Usage::default();
+        read.count(DiskOperation::DataRead);
+        wait_for_operations(drive, read).await;
+    }
+    drive.take_usage();
+    let answer = (job.work)();
+    let mut usage = drive.take_usage();
+    if job.serves_read {
+        usage.ignore(DiskOperation::DataRead);
+    }
+    wait_for_operations(drive, usage).await;
     wait(delay - before).await;
     wait_while_stalled(drive, lane).await;
     answer();
@@ -99,6 +118,19 @@ async fn run(drive: &Drive, lane: Lane, job: Job) {
 async fn wait(span: Duration) {
     if !span.is_zero() {
         Sleep::truly(span).await;
+    }
+}
+
+async fn wait_for_operations(drive: &Drive, usage: Usage) {
+    let began = true_time();
+    loop {
+        let latency = drive.latency_of(usage);
+        let left = latency.saturating_sub(true_time() - began);
+        if left.is_zero() {
+            return;
+        }
+        let changed = poll_fn(|task| drive.poll_changed(usage, latency, task));
+        select(Sleep::truly(left), changed).await;
     }
 }
 

@@ -30,7 +30,7 @@ mod trace;
 mod world;
 
 pub use clock::MachineClock;
-pub use disk::{DiskStats, Drive, Fails, Image, Moment, SimDir, SimDisk, Survivors};
+pub use disk::{DiskOperation, DiskStats, Drive, Fails, Image, Moment, SimDir, SimDisk, Survivors};
 pub use executor::{
     Elapsed, JoinError, JoinHandle, SimAsync, SimInstant, SimRng, Sleep, Timeout, watch,
 };

@@ -11,7 +11,7 @@ use crate::chance;
 use crate::clock::MachineClock;
 use crate::disk::SimDir;
 use crate::executor::{SimAsync, Sleep};
-use crate::lanes::Lanes;
+use crate::lanes::{Job, Lanes};
 use crate::net::SimNet;
 
 /// What a machine's program is given at each start. Cheap to clone; for tasks of that machine and boot only.
@@ -54,17 +54,30 @@ impl Runtime for SimRuntime {
         F: FnOnce() -> T + Send + 'static,
     {
         let (done, result) = oneshot::channel();
-        self.lanes.push(
-            lane,
-            Box::new(move || {
+        let job = Job {
+            work: Box::new(move || {
                 let answer = work();
                 Box::new(move || {
                     // Nobody may be waiting any more; the work counts all the same.
                     let _ = done.send(answer);
                 })
             }),
-        );
+            // A read without a result has delivered its data by the time it returns.
+            serves_read: lane == Lane::Read && size_of::<T>() == 0,
+        };
+        self.lanes.push(lane, job);
         async { result.await.expect("a lane lives as long as its machine") }
+    }
+
+    fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
+        let job = Job {
+            work: Box::new(|| {
+                work();
+                Box::new(|| ())
+            }),
+            serves_read: false,
+        };
+        self.lanes.push(Lane::Read, job);
     }
 
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send {

@@ -3,5 +3,6 @@
 mod conformance;
 mod determinism;
 mod disk;
+mod gray;
 mod machine;
 mod network;

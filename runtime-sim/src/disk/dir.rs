@@ -115,7 +115,7 @@ impl Disk for SimDisk {
     }
 
     fn is_at_hand(&self, _: u64, _: u64) -> bool {
-        !matches!(&self.0, Backend::Drive(file) if file.is_cold)
+        !matches!(&self.0, Backend::Drive(file) if file.misses_cache())
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Lane;
 
+use super::latency::{DiskOperation, Latencies, Usage};
 use super::media::Media;
 use super::moments::{Image, Moment};
 use super::{DriveDir, PowerLossHook, Shared, SimDir};
@@ -35,6 +36,7 @@ pub(super) struct Faults {
     pub(super) power_fails_after: Option<u64>,
     pub(super) power_fails_in_sync_of: Option<String>,
     pub(super) capacity: u64,
+    pub(super) latencies: Latencies,
     delays: [Range<Duration>; 3],
     stalled_until: u64,
     paused: [bool; 3],
@@ -50,6 +52,7 @@ impl Default for Faults {
             power_fails_after: None,
             power_fails_in_sync_of: None,
             capacity: 1 << 40,
+            latencies: Latencies::default(),
             delays: std::array::from_fn(|_| Duration::ZERO..Duration::ZERO),
             stalled_until: 0,
             paused: [false; 3],
@@ -94,6 +97,7 @@ impl Drive {
             media: Mutex::new(Media::new(machine)),
             on_power_loss: Mutex::new(None),
             paused_tasks: Mutex::default(),
+            usage: Mutex::default(),
         }))
     }
 
@@ -227,6 +231,41 @@ impl Drive {
     /// Resumes all paused lanes.
     pub fn resume_lanes(&self) {
         self.0.media.lock().faults.paused = [false; 3];
+        self.wake_paused();
+    }
+
+    /// Adds a latency to one kind of operation, also to those in progress. `Duration::MAX` makes them hang, and zero
+    /// ends the fault. Only blocking work waits: an operation on the executor still takes no time.
+    pub fn set_latency(&self, operation: DiskOperation, latency: Duration) {
+        self.0.media.lock().faults.latencies.set(operation, latency);
+        self.wake_paused();
+    }
+
+    /// The operations since the previous call.
+    pub(crate) fn take_usage(&self) -> Usage {
+        std::mem::take(&mut self.0.usage.lock())
+    }
+
+    /// The time that these operations take at the current latencies.
+    pub(crate) fn latency_of(&self, usage: Usage) -> Duration {
+        self.0.media.lock().faults.latencies.total(usage)
+    }
+
+    /// Ready once these operations no longer take `latency`.
+    pub(crate) fn poll_changed(
+        &self,
+        usage: Usage,
+        latency: Duration,
+        task: &Context<'_>,
+    ) -> Poll<()> {
+        if self.latency_of(usage) != latency {
+            return Poll::Ready(());
+        }
+        self.0.paused_tasks.lock().push(task.waker().clone());
+        Poll::Pending
+    }
+
+    fn wake_paused(&self) {
         for task in std::mem::take(&mut *self.0.paused_tasks.lock()) {
             task.wake();
         }

@@ -11,6 +11,7 @@
 
 mod dir;
 mod drive;
+mod latency;
 mod media;
 mod moments;
 mod power;
@@ -23,6 +24,8 @@ use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 pub use dir::{SimDir, SimDisk};
 pub use drive::{DiskStats, Drive, Fails};
+pub use latency::DiskOperation;
+pub(crate) use latency::Usage;
 use media::{FileId, Media};
 pub use moments::{Image, Moment, Survivors};
 
@@ -35,8 +38,10 @@ const DIRECT_ALIGNMENT: usize = 4096;
 pub(crate) struct Shared {
     media: Mutex<Media>,
     on_power_loss: Mutex<Option<PowerLossHook>>,
-    /// The tasks that wait for a paused lane.
+    /// The tasks that wait for a paused lane or a slow operation.
     paused_tasks: Mutex<Vec<Waker>>,
+    /// The operations since a lane last took them.
+    usage: Mutex<Usage>,
 }
 
 pub(crate) type PowerLossHook = Arc<dyn Fn() + Send + Sync>;
@@ -82,6 +87,8 @@ pub(crate) struct DriveFile {
     direct: bool,
     /// Its reads count as misses of the page cache. That is so for the database in every second boot.
     is_cold: bool,
+    /// It holds file data.
+    is_data: bool,
 }
 
 fn assert_plain(name: &str) {
@@ -105,6 +112,7 @@ impl Dir for DriveDir {
             file,
             direct: mode.direct,
             is_cold: name == "state.redb" && self.boot.is_multiple_of(2),
+            is_data: name.starts_with("data-"),
         })
     }
 
@@ -123,6 +131,7 @@ impl Dir for DriveDir {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
+        self.shared.usage.lock().count(DiskOperation::Sync);
         self.shared.operate(self.boot, Media::sync_names)
     }
 
@@ -138,6 +147,18 @@ impl DriveFile {
     ) -> Result<T, DiskError> {
         self.shared
             .operate(self.boot, |media| operation(media, self.file))
+    }
+
+    fn count_if_data(&self, operation: DiskOperation) {
+        if self.is_data {
+            self.shared.usage.lock().count(operation);
+        }
+    }
+
+    /// Whether its reads miss the page cache, as those of a slow data disk do.
+    fn misses_cache(&self) -> bool {
+        let latencies = self.shared.media.lock().faults.latencies;
+        self.is_cold || self.is_data && latencies.is_slow(DiskOperation::DataRead)
     }
 
     /// Production falls back silently where O_DIRECT refuses, so an unaligned access would be found there only on
@@ -162,27 +183,34 @@ impl Disk for DriveFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         self.assert_aligned(offset, buffer);
+        self.count_if_data(DiskOperation::DataRead);
         self.operate(|media, file| media.read(file, offset, buffer))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.assert_aligned(offset, bytes);
+        self.count_if_data(DiskOperation::DataWrite);
         self.operate(|media, file| media.write(file, offset, bytes))
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
+        self.shared.usage.lock().count(DiskOperation::Sync);
+        self.count_if_data(DiskOperation::DataWrite);
         self.operate(Media::sync_file)
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), DiskError> {
+        self.count_if_data(DiskOperation::DataWrite);
         self.operate(|media, file| media.set_len(file, bytes))
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
+        self.count_if_data(DiskOperation::DataWrite);
         self.operate(|media, file| media.allocate(file, offset, bytes))
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
+        self.count_if_data(DiskOperation::DataWrite);
         self.operate(|media, file| media.punch(file, offset, bytes))
     }
 }

@@ -292,6 +292,17 @@ impl Machine {
         self.inner.handle.pause(self.inner.node);
     }
 
+    /// Limits its spawned tasks to `percent` of a processor, as a cgroup's quota does: they run in bursts, 100 ms apart.
+    /// With `None`, computation takes no time again. [`World::set_poll_micros`](super::World::set_poll_micros) overrides it.
+    ///
+    /// # Panics
+    /// If `percent` is 0.
+    pub fn set_processor_quota(&self, percent: Option<u64>) {
+        assert_ne!(percent, Some(0), "a machine without a processor is paused");
+        context::record("quota", &[self.inner.id.into(), percent.unwrap_or(0)]);
+        crate::executor::cpu::set_quota(self.inner.node, percent);
+    }
+
     /// Lets a paused program go on.
     pub fn resume(&self) {
         context::record("resume", &[self.inner.id.into()]);
