@@ -5,6 +5,7 @@ mod clusters;
 mod deferred;
 mod erasure;
 mod features;
+mod gray;
 mod links;
 mod nodes;
 mod scenarios;

@@ -4,6 +4,7 @@
 //! The reference is a second, minimal statement of what PolyFS should do. This crate uses no async runtime, no disk and
 //! no real consensus.
 
+pub mod availability;
 pub mod burst;
 mod content;
 pub mod deferred;

@@ -17,6 +17,7 @@ mod explain;
 pub mod fairness;
 mod faults;
 pub mod forwarding;
+pub mod gray;
 mod operator;
 mod plan;
 mod programs;

@@ -128,6 +128,17 @@ impl Testbed {
         }
     }
 
+    /// Asks the master to transfer its leadership to a node, and waits a few seconds for that.
+    pub async fn make_master(&self, node: usize) {
+        self.cluster.hand_back(node).await;
+    }
+
+    /// Kills a node's process now.
+    pub fn kill(&self, node: usize) {
+        self.machines()[node].kill();
+        self.cluster.shared.nodes.lock().remove(&node);
+    }
+
     /// Cuts a node's power now.
     pub fn power_off(&self, node: usize) {
         self.cluster.power_off(node);
@@ -170,13 +181,19 @@ impl Testbed {
         shared.status.lock().1 = None;
     }
 
+    /// The violations of Raft's invariants so far.
+    #[must_use]
+    pub fn broken_invariants(&self) -> Vec<String> {
+        self.cluster.shared.laws.broken().into_keys().collect()
+    }
+
     /// Checks for orphans, unequal replicas, violations of Raft's invariants and a second cluster. Nothing may be mounted.
     pub async fn findings(&self) -> Vec<String> {
         let Cluster { world, shared, .. } = &self.cluster;
         let mut findings = Vec::from_iter(orphans::left(world, shared).await);
         findings.extend(replicas::differences(world, shared).await);
         replicas::compare_old_pages(shared);
-        findings.extend(shared.laws.broken().into_keys());
+        findings.extend(self.broken_invariants());
         let clusters = shared.clusters.lock();
         if clusters.len() != 1 {
             findings.push(format!("the nodes have served the clusters {clusters:?}"));

@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     /// Makes a node the master again, if it votes.
-    pub(super) async fn hand_back(&self, number: usize) {
+    pub(in crate::cluster) async fn hand_back(&self, number: usize) {
         let group = GroupId::MASTER;
         let heir = {
             let nodes = self.shared.nodes.lock();

@@ -1,0 +1,228 @@
+//! A mount under a steady load: fsyncs of a locked file, large writes, creates, cold reads and checks of another mount's lock.
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use polyfs_access::Access;
+use polyfs_client::ClientConfig;
+use polyfs_driver::{self as driver, ClientHandle};
+use polyfs_model::availability::{Failure, Kind, Record, Worker};
+use polyfs_net::Runtime as _;
+use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_BYTES_MAX};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, Reply};
+
+/// Large enough to be written to the data disk before the log, and to be read off the group's task.
+const LARGE_BYTES: usize = 64 << 10;
+/// The cold file has so many large blocks, each filled with its number.
+const COLD_BLOCKS: u8 = 8;
+/// The file of large writes grows to so many blocks.
+const LARGE_BLOCKS: u64 = 128;
+const HOLDER: LockOwner = LockOwner(1);
+const WHOLE_FILE: LockRange = LockRange {
+    start: 0,
+    end: u64::MAX,
+    kind: LockKind::Exclusive,
+    pid: 1,
+};
+
+#[derive(Clone, Copy)]
+struct File {
+    ino: Ino,
+    handle: Handle,
+}
+
+impl File {
+    fn write(self, offset: u64, data: Vec<u8>) -> Call {
+        Call::Write {
+            ino: self.ino,
+            handle: self.handle,
+            offset: Some(offset),
+            data: data.into(),
+            mapped: false,
+        }
+    }
+
+    fn fsync(self) -> Call {
+        Call::Sync {
+            ino: self.ino,
+            handle: Some(self.handle),
+            data_only: false,
+        }
+    }
+
+    fn release(self) -> Call {
+        Call::Release {
+            ino: self.ino,
+            handle: self.handle,
+            owner: None,
+        }
+    }
+
+    fn of(reply: Reply) -> Self {
+        let Reply::Created(attr, handle) = reply else {
+            panic!("expected a new file: {reply:?}");
+        };
+        let ino = attr.ino;
+        Self { ino, handle }
+    }
+}
+
+fn create(dir: Ino, name: String) -> Call {
+    let new = NewInode {
+        kind: FileKind::Regular,
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    };
+    Call::Create {
+        dir,
+        name: name.into(),
+        new,
+        flags: OpenFlags::READ_WRITE,
+    }
+}
+
+async fn call(client: &ClientHandle, call: Call) -> Outcome {
+    let (done, outcome) = oneshot::channel();
+    client.call(call, Box::new(move |outcome| drop(done.send(outcome))));
+    match outcome.await {
+        Ok(outcome) => outcome,
+        // The process is ending.
+        Err(oneshot::Canceled) => std::future::pending().await,
+    }
+}
+
+/// A client and its open files. Its methods must run on its machine.
+#[derive(Clone)]
+pub(super) struct Mount {
+    number: usize,
+    pub(super) client: ClientHandle,
+    record: Record,
+    root: Ino,
+    locked: File,
+    large: File,
+    cold: File,
+}
+
+impl Mount {
+    /// Mounts the default volume, writes its files, and takes its lock.
+    pub(super) async fn prepare(access: Access<SimRuntime>, number: usize, record: Record) -> Self {
+        let config = ClientConfig {
+            volume: "default".into(),
+            read_only: false,
+            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+        };
+        let opened = driver::open_through(access, config).await;
+        let (client, root) = opened.expect("a healthy cluster can be mounted");
+        let must = |it| async { call(&client, it).await.expect("the cluster is healthy") };
+        let name = |kind| format!("{kind}{number}");
+        let locked = File::of(must(create(root, name("locked"))).await);
+        let large = File::of(must(create(root, name("large"))).await);
+        let written = File::of(must(create(root, name("cold"))).await);
+        let content = (0..COLD_BLOCKS).map(|block| vec![block; LARGE_BYTES]);
+        must(written.write(0, Vec::from_iter(content).concat())).await;
+        must(written.fsync()).await;
+        must(written.release()).await;
+        let flags = OpenFlags {
+            write: false,
+            direct: true,
+            ..OpenFlags::READ_WRITE
+        };
+        let ino = written.ino;
+        let Reply::Opened(handle) = must(Call::Open { ino, flags }).await else {
+            panic!("expected a handle");
+        };
+        let lock = Call::SetLock {
+            ino: locked.ino,
+            owner: HOLDER,
+            lock: WHOLE_FILE,
+            wait: false,
+        };
+        must(lock).await;
+        Self {
+            number,
+            client,
+            record,
+            root,
+            locked,
+            large,
+            cold: File { ino, handle },
+        }
+    }
+
+    /// The file whose lock it holds.
+    pub(super) fn locked_file(&self) -> Ino {
+        self.locked.ino
+    }
+
+    /// Starts a worker of each kind. Another mount holds the lock of `watched`.
+    pub(super) fn start(&self, runtime: &SimRuntime, watched: Ino) {
+        for kind in Kind::ALL {
+            let (mount, clock) = (self.clone(), runtime.clone());
+            runtime.spawn(async move {
+                for round in 0.. {
+                    // A failure is in the record, and ends only its round.
+                    let _ = mount.work(kind, round, watched).await;
+                    clock.sleep(kind.pause()).await;
+                }
+            });
+        }
+    }
+
+    async fn work(&self, kind: Kind, round: u64, watched: Ino) -> Result<(), FsError> {
+        let mount = self.number;
+        let worker = Worker { mount, kind };
+        let recorded = |it| async {
+            let id = self.record.begin(worker);
+            let outcome = call(&self.client, it).await;
+            self.record.end(id, &outcome);
+            outcome
+        };
+        let fill = round.to_le_bytes()[0];
+        match kind {
+            Kind::Fsync => {
+                recorded(self.locked.write(0, vec![fill; 2 * PAGE_BYTES])).await?;
+                recorded(self.locked.fsync()).await?;
+            }
+            Kind::LargeWrite => {
+                let offset = round % LARGE_BLOCKS * LARGE_BYTES as u64;
+                recorded(self.large.write(offset, vec![fill; LARGE_BYTES])).await?;
+                recorded(self.large.fsync()).await?;
+            }
+            Kind::Create => {
+                let name = format!("new{mount}-{round}");
+                let file = File::of(recorded(create(self.root, name)).await?);
+                recorded(file.release()).await?;
+            }
+            Kind::Read => {
+                let block = fill % COLD_BLOCKS;
+                let bytes = [PAGE_BYTES, LARGE_BYTES][usize::from(fill % 2)];
+                let read = Call::Read {
+                    ino: self.cold.ino,
+                    handle: self.cold.handle,
+                    offset: u64::from(block) * LARGE_BYTES as u64,
+                    size: bytes.try_into().expect("a read is small"),
+                };
+                if recorded(read).await? != Reply::Data(vec![block; bytes].into()) {
+                    self.record.fail(worker, Failure::WrongData);
+                }
+            }
+            Kind::LockCheck => {
+                let test = Call::TestLock {
+                    ino: watched,
+                    owner: HOLDER,
+                    lock: WHOLE_FILE,
+                };
+                if !matches!(recorded(test).await?, Reply::Lock(Some(_))) {
+                    self.record.fail(worker, Failure::LockLost);
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,290 @@
+//! Machines and links that half work, under a steady load.
+//!
+//! | situation | rule |
+//! |---|---|
+//! | one host or link half fails | no call on a healthy host fails, no lock is lost, the pause is short, the rate recovers, and leaders do not flap |
+//! | all hosts are slow | calls are slow, but none fails |
+//! | always | status is not `ok` once a call has been stuck for 10 s, and is `unavailable` once no mount has read for 10 s |
+//!
+//! The seed selects the victim's [`Role`], in turn.
+
+mod load;
+mod scenario;
+
+use std::time::Duration;
+
+use polyfs_model::availability::{Kind, LeaderChanges};
+use polyfs_runtime_sim::true_time;
+use polyfs_sim_tests::cluster::gray::{Direction, GrayFault, HANGS};
+
+use self::scenario::{Role, Scenario, Target};
+use crate::support;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HALF_SECOND: Duration = Duration::from_millis(500);
+/// The target is 3 s. This stays below the 6 s after which TCP gives up by itself.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The rate is measured from this long after the fault began.
+const ADAPTATION: Duration = Duration::from_secs(15);
+const MEASUREMENT: Duration = Duration::from_secs(6);
+/// Of each worker's former rate. The target is 80%.
+const RATE_PERCENT_MIN: f64 = 70.0;
+/// A leader may leave the victim, and be moved once more.
+const LEADER_MOVES_MAX: usize = 2;
+/// Each move may take a split vote.
+const TERMS_MAX: u64 = 5;
+/// An intermittent fault comes back so many times.
+const RELAPSES: usize = 6;
+/// Longer than a call's timeout.
+const OUTLASTS_TIMEOUT: Duration = Duration::from_secs(40);
+/// Dozens of syncs of 5 s.
+const SLOW_PROGRESS_MAX: Duration = Duration::from_secs(180);
+
+fn each<F>(target: Target, script: F)
+where
+    F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
+{
+    support::sweep(0..6, 1).run(|seed| {
+        let roles = [Role::Master, Role::RegionLeader, Role::Follower];
+        scenario::run(seed, roles[(seed % 3) as usize], target, script);
+    });
+}
+
+fn expect_short_pauses(scenario: &Scenario, kinds: &[Kind]) {
+    let (pause, worker) = scenario.record.longest_pause(kinds, scenario.began);
+    println!("  longest pause: {pause:.2?}, of {worker:?}");
+    if pause > PAUSE_MAX {
+        scenario.violation(format!("{worker:?} paused for {pause:.1?}"));
+    }
+}
+
+fn expect_steady_leaders(scenario: &Scenario) {
+    let changes @ LeaderChanges { moves, terms } = scenario.record.leader_changes(scenario.began);
+    println!("  leader moves: {moves}, new terms: {terms}");
+    if moves > LEADER_MOVES_MAX || terms > TERMS_MAX {
+        scenario.violation(format!("leaders flap: {changes:?}"));
+    }
+}
+
+/// One host or link half fails, and the mounts hardly notice.
+fn is_masked(target: Target, fault: GrayFault) {
+    each(target, async move |scenario: &Scenario| {
+        scenario.begin(fault);
+        scenario.wait(ADAPTATION).await;
+        let adapted = true_time();
+        scenario.wait(MEASUREMENT).await;
+        let (percent, worker) =
+            (scenario.record).lowest_rate_percent(&scenario.baseline, &(adapted..true_time()));
+        println!("  rate after {ADAPTATION:?}: {percent:.0}%, of {worker:?}");
+        if percent < RATE_PERCENT_MIN {
+            scenario.violation(format!("{worker:?} has {percent:.0}% of its former rate"));
+        }
+        expect_steady_leaders(scenario);
+        scenario.recover().await;
+        expect_short_pauses(scenario, &Kind::ALL);
+        scenario.expect_no_failures(&Kind::ALL);
+    });
+}
+
+/// The fault comes and goes, and leaders do not follow it back and forth.
+fn causes_no_flapping(target: Target, fault: GrayFault) {
+    each(target, async move |scenario: &Scenario| {
+        for _ in 0..RELAPSES {
+            scenario.begin(fault);
+            scenario.wait(4 * SECOND).await;
+            scenario.end_fault();
+            scenario.wait(4 * SECOND).await;
+        }
+        expect_steady_leaders(scenario);
+        expect_short_pauses(scenario, &Kind::ALL);
+        scenario.expect_no_failures(&Kind::ALL);
+    });
+}
+
+/// All hosts are slow, and perhaps the victim's node dies as well. Calls are slow, but none fails.
+async fn stay_slow(scenario: &Scenario, fault: GrayFault, kills: bool) {
+    scenario.begin(fault);
+    if kills {
+        scenario.wait(3 * SECOND).await;
+        scenario.bed.kill(scenario.victim);
+    }
+    scenario.wait(OUTLASTS_TIMEOUT).await;
+    (scenario.expect_progress(SLOW_PROGRESS_MAX, "during the fault")).await;
+    let pause = scenario.record.longest_pause(&Kind::ALL, scenario.began);
+    let changes = scenario.record.leader_changes(scenario.began);
+    println!("  longest pause: {pause:.2?}; {changes:?}");
+    scenario.recover().await;
+    scenario.expect_no_failures(&Kind::ALL);
+}
+
+fn fails_no_call(fault: GrayFault, kills: bool) {
+    each(Target::Everywhere, async move |scenario: &Scenario| {
+        stay_slow(scenario, fault, kills).await;
+    });
+}
+
+/// Calls may hang, so only status is checked.
+fn is_reported(fault: GrayFault) {
+    each(Target::Everywhere, async move |scenario: &Scenario| {
+        scenario.begin(fault);
+        scenario.wait(20 * SECOND).await;
+    });
+}
+
+#[test]
+fn one_disk_syncs_in_500_ms() {
+    is_masked(Target::Host, GrayFault::SlowSyncs(HALF_SECOND));
+}
+
+#[test]
+fn one_disk_syncs_in_2_s() {
+    is_masked(Target::Host, GrayFault::SlowSyncs(2 * SECOND));
+}
+
+#[test]
+fn one_disk_syncs_in_5_s() {
+    is_masked(Target::Host, GrayFault::SlowSyncs(5 * SECOND));
+}
+
+#[test]
+fn one_data_disk_is_slow() {
+    is_masked(Target::Host, GrayFault::SlowDataDisk(HALF_SECOND));
+}
+
+#[test]
+fn one_data_disk_hangs() {
+    is_masked(Target::Host, GrayFault::SlowDataDisk(HANGS));
+}
+
+#[test]
+fn one_disk_reads_slowly() {
+    is_masked(Target::Host, GrayFault::SlowReads(HALF_SECOND));
+}
+
+#[test]
+fn one_disk_hangs_in_reads() {
+    is_masked(Target::Host, GrayFault::SlowReads(HANGS));
+}
+
+#[test]
+fn one_host_is_starved() {
+    is_masked(Target::Host, GrayFault::Starved);
+}
+
+#[test]
+fn one_host_loses_packets() {
+    is_masked(Target::Host, GrayFault::Lossy(Direction::Both));
+}
+
+#[test]
+fn one_host_loses_outgoing_packets() {
+    is_masked(Target::Host, GrayFault::Lossy(Direction::Out));
+}
+
+#[test]
+fn one_host_loses_incoming_packets() {
+    is_masked(Target::Host, GrayFault::Lossy(Direction::In));
+}
+
+#[test]
+fn one_host_loses_large_frames() {
+    is_masked(Target::Host, GrayFault::DropsLargeFrames(Direction::Both));
+}
+
+#[test]
+fn one_link_loses_packets() {
+    is_masked(Target::Link, GrayFault::Lossy(Direction::Both));
+}
+
+#[test]
+fn one_link_loses_large_frames() {
+    is_masked(Target::Link, GrayFault::DropsLargeFrames(Direction::Both));
+}
+
+#[test]
+fn one_link_is_cut() {
+    is_masked(Target::Link, GrayFault::Cut(Direction::Both));
+}
+
+#[test]
+fn one_link_is_cut_outwards() {
+    is_masked(Target::Link, GrayFault::Cut(Direction::Out));
+}
+
+#[test]
+fn one_link_is_cut_inwards() {
+    is_masked(Target::Link, GrayFault::Cut(Direction::In));
+}
+
+#[test]
+fn intermittent_slow_syncs() {
+    causes_no_flapping(Target::Host, GrayFault::SlowSyncs(2 * SECOND));
+}
+
+#[test]
+fn intermittent_packet_loss() {
+    causes_no_flapping(Target::Host, GrayFault::Lossy(Direction::Both));
+}
+
+#[test]
+fn intermittent_cut_of_one_link() {
+    causes_no_flapping(Target::Link, GrayFault::Cut(Direction::Both));
+}
+
+#[test]
+fn all_disks_sync_in_500_ms_and_a_node_dies() {
+    fails_no_call(GrayFault::SlowSyncs(HALF_SECOND), true);
+}
+
+#[test]
+fn all_disks_sync_in_2_s() {
+    fails_no_call(GrayFault::SlowSyncs(2 * SECOND), false);
+}
+
+#[test]
+fn all_disks_sync_in_5_s_and_a_node_dies() {
+    each(Target::Everywhere, async |scenario: &Scenario| {
+        scenario.disable_timeouts().await;
+        stay_slow(scenario, GrayFault::SlowSyncs(5 * SECOND), true).await;
+    });
+}
+
+#[test]
+fn all_hosts_are_starved() {
+    fails_no_call(GrayFault::Starved, false);
+}
+
+#[test]
+fn all_links_lose_packets() {
+    fails_no_call(GrayFault::Lossy(Direction::Both), false);
+}
+
+#[test]
+fn all_data_disks_hang() {
+    is_reported(GrayFault::SlowDataDisk(HANGS));
+}
+
+#[test]
+fn all_disks_hang_in_reads() {
+    is_reported(GrayFault::SlowReads(HANGS));
+}
+
+#[test]
+fn all_links_lose_large_frames() {
+    is_reported(GrayFault::DropsLargeFrames(Direction::Both));
+}
+
+/// Writes may fail, since no quorum has space for them.
+#[test]
+fn one_node_is_full_and_another_dies() {
+    each(Target::Host, async |scenario: &Scenario| {
+        scenario.bed.machines()[scenario.victim]
+            .disk()
+            .leave_free(0);
+        scenario.wait(10 * SECOND).await;
+        scenario.bed.kill(scenario.peer);
+        scenario.wait(20 * SECOND).await;
+        expect_short_pauses(scenario, &[Kind::Read]);
+        scenario.expect_no_failures(&[Kind::Read]);
+    });
+}
