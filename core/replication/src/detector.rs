@@ -127,9 +127,13 @@ pub struct Detector {
     disk: Gauge,
     /// When the latest log write ended, and how long it took.
     last_sync: (Instant, Duration),
+    /// How long the one before it took.
+    earlier_sync: Duration,
     timers: Gauge,
     links: PeerLinks,
     busy_until: Instant,
+    /// Until when its own bulk data may queue on its links.
+    loaded_until: Instant,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
     condition: Condition,
@@ -151,9 +155,11 @@ impl Detector {
             queues: Default::default(),
             disk: Gauge::default(),
             last_sync: (now, Duration::ZERO),
+            earlier_sync: Duration::ZERO,
             timers: Gauge::default(),
             links: PeerLinks::default(),
             busy_until: now,
+            loaded_until: now,
             asked_until: now,
             condition: Condition::default(),
             hold_down: (now, Duration::ZERO),
@@ -185,7 +191,7 @@ impl Detector {
         queue.progress = now;
         self.disk.record(now, took);
         if work == DiskWork::Log {
-            self.last_sync = (now, took);
+            (self.earlier_sync, self.last_sync) = (self.last_sync.1, (now, took));
             self.busy_until = now + BUSY_FOR;
         }
     }
@@ -193,6 +199,11 @@ impl Detector {
     /// Records a client's request.
     pub fn note_request(&mut self, now: Instant) {
         self.busy_until = self.clock.at(now) + BUSY_FOR;
+    }
+
+    /// Records that it moves bulk data, or has a slow uplink.
+    pub fn note_load(&mut self, now: Instant) {
+        self.loaded_until = self.clock.at(now) + BUSY_FOR / 2;
     }
 
     /// Records how late a periodic timer has fired.
@@ -210,6 +221,11 @@ impl Detector {
     pub fn is_disk_overdue(&mut self, now: Instant) -> bool {
         let now = self.clock.at(now);
         self.disk_wait(now) >= STALLED_DISK
+    }
+
+    /// Whether its last two log writes took as long as a stall, whatever those of the peers do.
+    pub fn are_syncs_overdue(&mut self, now: Instant) -> bool {
+        self.last_sync(now).min(self.earlier_sync) >= STALLED_DISK
     }
 
     /// How long the latest log write took, if it was recent.
@@ -240,7 +256,9 @@ impl Detector {
 
     /// Records the response to a probe, or its failure.
     pub fn probe_ended(&mut self, now: Instant, peer: NodeId, report: Option<PeerReport>) {
-        self.links.probe_ended(self.clock.at(now), peer, report);
+        let now = self.clock.at(now);
+        self.links
+            .probe_ended(now, peer, report, now < self.loaded_until);
     }
 
     /// Records a peer that cannot be probed because it runs an older release. Its disk is assumed to work.
@@ -269,6 +287,7 @@ impl Detector {
         report.response = self.links.longest_own_delay(now).max(timers);
         report.delays_links = timers >= RESPONSE_LATE || self.links.are_mostly_late(now);
         report.is_busy = self.is_busy(now);
+        report.is_loaded = now < self.loaded_until;
         // Its delay may have ended only because its leaders have left. They would then go in a circle.
         if self.condition.fitness != Fitness::Healthy && !planted!("outlier_forgotten") {
             let figure = match self.condition.resource == Resource::Disk {

@@ -76,4 +76,6 @@ pub struct PeerReport {
     pub delays_links: bool,
     /// It has work, so its peers should measure their links too.
     pub is_busy: bool,
+    /// It moves bulk data, which may queue on its links.
+    pub is_loaded: bool,
 }

@@ -1,6 +1,6 @@
 //! Acknowledges a heartbeat without waiting for the disk (P2).
 //!
-//! openraft responds to any append only once all earlier ones are durable. With slow disks, the leader would lose its lease
+//! openraft responds to any append only once all earlier ones are durable. With a slow or full disk, the leader would lose its lease
 //! and confirm no read. But a heartbeat claims only what is durable already: the leader's term, and the entry that it names.
 
 use std::time::Duration;
@@ -9,13 +9,15 @@ use futures::FutureExt as _;
 use futures::future::{Either, select};
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime, Instant as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::planted;
 
 use crate::consensus::Raft;
+use crate::inbound::may_acknowledge;
 use crate::state::GroupState;
-use crate::types::{TypeConfig, term_of};
+use crate::types::TypeConfig;
 
 /// A healthy disk takes less, and the heartbeat then needs no second call to Raft.
 const DISK_WAIT: Duration = Duration::from_millis(25);
@@ -27,16 +29,11 @@ pub(crate) async fn append<R: Runtime>(
     request: AppendEntriesRequest<TypeConfig<R>>,
 ) -> Result<AppendEntriesResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {
     let (vote, arrived) = (request.vote, <R::Async as AsyncRuntime>::Instant::now());
-    // The vote for a leader is saved before any entry of its term.
-    let named = request
-        .prev_log_id
-        .filter(|id| term_of(*id) == vote.leader_id.term);
-    let named =
-        named.filter(|_| request.entries.is_empty() && !planted!("heartbeats_wait_for_disk"));
+    let (is_heartbeat, named) = (request.entries.is_empty(), request.prev_log_id);
     let mut appending = std::pin::pin!(raft.append_entries(request));
-    let Some(named) = named else {
+    if !is_heartbeat || planted!("heartbeats_wait_for_disk") {
         return appending.await;
-    };
+    }
     if let Ok(response) = R::Async::timeout(DISK_WAIT, &mut appending).await {
         return response;
     }
@@ -45,13 +42,14 @@ pub(crate) async fn append<R: Runtime>(
     let is_accepted = std::pin::pin!(raft.with_raft_state(move |raft| {
         *raft.vote_ref() == vote && raft.vote_last_modified() >= Some(arrived)
     }));
+    // The metrics have the last vote that was synced.
+    let is_durable = || {
+        raft.metrics().borrow_watched().vote == vote
+            && may_acknowledge(state, named).now_or_never() == Some(true)
+    };
     match select(appending, is_accepted).await {
         Either::Left((response, _)) => response,
-        Either::Right((Ok(true), _))
-            if matches!(state.is_durable(named).now_or_never(), Some(Ok(true))) =>
-        {
-            Ok(AppendEntriesResponse::Success)
-        }
+        Either::Right((Ok(true), _)) if is_durable() => Ok(AppendEntriesResponse::Success),
         Either::Right((_, appending)) => appending.await,
     }
 }

@@ -14,6 +14,7 @@ use polyfs_master::peers;
 use polyfs_master::status::Vitals;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
+use polyfs_replication::detector::Detector;
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
@@ -86,7 +87,8 @@ impl<R: Runtime> Heartbeats<R> {
                 address: self.context.address(),
                 used_bytes: total - free.min(total),
                 capacity_bytes: total,
-                log_stalled: self.context.is_log_stalled(),
+                log_stalled: self.context.is_log_stalled()
+                    || self.context.detector().with(Detector::are_syncs_overdue),
                 write_time: self.context.log_write_time(),
                 inodes,
                 boot: self.context.identity().boot,

@@ -315,10 +315,26 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
         false => LEASE_RENEWAL,
     };
     for node in nodes {
-        send_frame(cx, node, Vec::new());
+        if !(is_suspicious && is_backlogged(cx, node)) {
+            send_frame(cx, node, Vec::new());
+        }
     }
     cx.files.leaders.frames_at = Some(now + pause);
     cx.env.timers.set(now + pause, Wake::Leases);
+}
+
+/// Whether a node owes an overdue response, and has had a frame within the usual interval. Polling would only add to the
+/// work that makes it late.
+fn is_backlogged(cx: &ContentContext<'_>, node: NodeId) -> bool {
+    let frames = cx.files.leaders.frames.values();
+    let ages = Vec::from_iter(
+        frames
+            .filter(|it| it.node == node)
+            .map(|it| cx.env.now.mono.since(it.sent)),
+    );
+    cx.requests.is_reliable
+        && ages.iter().any(|age| *age >= LEASE_RENEWAL)
+        && ages.iter().any(|age| *age < LEASE_RENEWAL - PROBE_PAUSE)
 }
 
 fn is_idle(files: &ContentCache, env: &Env, led: &LeaderState) -> bool {

@@ -45,7 +45,7 @@ pub(crate) struct Requests {
     pub(super) probes: Probes,
     pub(crate) local_replicas: LocalReplicas,
     /// The driver reports every lost message.
-    pub(super) is_reliable: bool,
+    pub(crate) is_reliable: bool,
     pub(super) parked: SortedSet<RequestId>,
     pub(super) ready: VecDeque<RequestId>,
     /// Unsent write-back requests that wait for a follow-up, by file.

@@ -27,7 +27,9 @@ struct Peer {
     probe_sent: Option<Instant>,
     /// The start of the current period, and the shortest round trips in it and in the one before.
     baseline: Option<(Instant, [Duration; 2])>,
-    /// The round trips in excess of twice the baseline.
+    /// The last two round trips.
+    latest: [Duration; 2],
+    /// The round trips in excess of twice the usual one.
     delays: Gauge,
     report: Option<(Instant, PeerReport)>,
     /// The report is not the peer's own.
@@ -40,14 +42,20 @@ impl Peer {
         (now.since(*at) < REPORT_LIFE).then_some(report)
     }
 
-    fn record(&mut self, now: Instant, round_trip: Duration) {
+    fn record(&mut self, now: Instant, round_trip: Duration, is_loaded: bool) {
         let (began, least) = self.baseline.get_or_insert((now, [round_trip; 2]));
         if now.since(*began) >= BASELINE_PERIOD {
             (*began, *least) = (now, [round_trip, least[0]]);
         }
         least[0] = least[0].min(round_trip);
-        let usual = least[0].min(least[1]) * 2;
-        self.delays.record(now, round_trip.saturating_sub(usual));
+        let mut usual = least[0].min(least[1]);
+        if is_loaded {
+            // A queue delays every probe, and a loss only some.
+            usual = usual.max(self.latest[0].min(self.latest[1]));
+        }
+        self.latest = [round_trip, self.latest[0]];
+        self.delays
+            .record(now, round_trip.saturating_sub(usual * 2));
     }
 }
 
@@ -80,10 +88,16 @@ impl PeerLinks {
         due
     }
 
-    pub(super) fn probe_ended(&mut self, now: Instant, node: NodeId, report: Option<PeerReport>) {
+    pub(super) fn probe_ended(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        report: Option<PeerReport>,
+        is_loaded: bool,
+    ) {
         let peer = self.0.entry(node).or_default();
         if let Some((sent, report)) = peer.probe_sent.take().zip(report) {
-            peer.record(now, now.since(sent));
+            peer.record(now, now.since(sent), is_loaded || report.is_loaded);
             self.receive(now, node, report);
         }
     }

@@ -135,6 +135,10 @@ fn disks_that_are_slow_everywhere_extend_the_deadlines_instead() {
         world.run(millis(60_000));
         assert_eq!(world.worst, [Healthy; 3], "a node yields to equal peers");
         assert!(world.nodes[0].allowance(world.now).commit() >= sync * 3);
+        assert_eq!(
+            world.nodes[0].are_syncs_overdue(world.now),
+            sync >= STALLED_DISK
+        );
     }
 }
 
@@ -205,6 +209,21 @@ fn a_distant_node_is_healthy_and_a_new_distance_becomes_the_norm() {
     set_distance(&mut world);
     assert_eq!(world.run(millis(5000)), [Slow, Healthy, Healthy]);
     assert_eq!(world.run(millis(660_000)), [Healthy; 3]);
+}
+
+#[test]
+fn bulk_data_excuses_a_queue_but_no_loss() {
+    for (percent, queue, verdict) in [(0, millis(400), Healthy), (40, Duration::ZERO, Slow)] {
+        let mut world = World::warm(0, DiskWork::Log);
+        for step in 0..40 {
+            for peer in [1, 2] {
+                world.set_link((0, peer), percent, queue * step.min(8) / 8);
+            }
+            world.nodes[0].note_load(world.now);
+            world.run(millis(250));
+        }
+        assert_eq!(world.worst[0], verdict);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use polyfs_replication::detector::Detector;
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::RAFT_HEARTBEAT;
+use polyfs_schema::limits::{FAST_RATE, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
@@ -35,6 +35,8 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     /// The nodes with a voter of an awake group, in ring order from this one, and when that list expires.
     peers: (Vec<NodeId>, Instant),
+    /// The bulk bytes that its connections had carried at the last probe.
+    transferred: u64,
     stalled_since: Option<Instant>,
 }
 
@@ -49,6 +51,7 @@ impl<R: Runtime> FailureMonitor<R> {
             groups: Arc::clone(groups),
             master_client: Arc::clone(master_client),
             peers: Default::default(),
+            transferred: 0,
             stalled_since: None,
         }
     }
@@ -90,6 +93,10 @@ impl<R: Runtime> FailureMonitor<R> {
             self.peers = (peers, now + PEERS_LIFE);
         }
         let (links, detector) = (self.context.links(), self.context.detector());
+        let before = std::mem::replace(&mut self.transferred, links.transferred());
+        if before != self.transferred || links.uplink_rate().is_some_and(|rate| rate < FAST_RATE) {
+            detector.with(Detector::note_load);
+        }
         let (mut nodes, mut conns) = (Vec::new(), Vec::new());
         for node in self.peers.0.iter().copied() {
             match links.to(node) {
