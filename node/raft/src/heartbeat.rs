@@ -42,11 +42,14 @@ pub(crate) async fn append<R: Runtime>(
     let is_accepted = std::pin::pin!(raft.with_raft_state(move |raft| {
         *raft.vote_ref() == vote && raft.vote_last_modified() >= Some(arrived)
     }));
-    // The metrics have the last vote that was synced.
-    let is_durable = || {
-        raft.metrics().borrow_watched().vote == vote
-            && may_acknowledge(state, named).now_or_never() == Some(true)
+    // The metrics have the last vote that was synced. Raft may have yet to report a conflict, so the terms are compared too.
+    let is_stored = |id| {
+        let is_logged = state.log.is_durable(state.group, id).now_or_never();
+        matches!(is_logged, Some(Ok(true)))
+            || state.record().applied == Some(id)
+                && may_acknowledge(state, named).now_or_never() == Some(true)
     };
+    let is_durable = || raft.metrics().borrow_watched().vote == vote && named.is_none_or(is_stored);
     match select(appending, is_accepted).await {
         Either::Left((response, _)) => response,
         Either::Right((Ok(true), _)) if is_durable() => Ok(AppendEntriesResponse::Success),

@@ -37,7 +37,8 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     peers: (Vec<NodeId>, Instant),
     /// The bulk bytes that its connections had carried at the last probe.
     transferred: u64,
-    stalled_since: Option<Instant>,
+    /// While it is stalled: when it next decides which groups to fall silent in.
+    silence_due: Option<Instant>,
 }
 
 impl<R: Runtime> FailureMonitor<R> {
@@ -52,7 +53,7 @@ impl<R: Runtime> FailureMonitor<R> {
             master_client: Arc::clone(master_client),
             peers: Default::default(),
             transferred: 0,
-            stalled_since: None,
+            silence_due: None,
         }
     }
 
@@ -132,14 +133,14 @@ impl<R: Runtime> FailureMonitor<R> {
     /// A transfer is quick, but may fail and leaves out most quiescent groups. Silence makes the others elect a leader (P2).
     fn yield_if(&mut self, is_stalled: bool) {
         let now = self.context.runtime().now().mono;
-        match (is_stalled, self.stalled_since) {
+        match (is_stalled, self.silence_due) {
             (false, None) => {}
             (false, Some(_)) => {
-                self.stalled_since = None;
+                self.silence_due = None;
                 self.context.log().set_yielding(SortedSet::new());
             }
             (true, None) => {
-                self.stalled_since = Some(now);
+                self.silence_due = Some(now + TRANSFER_TIME);
                 let (context, groups) = (Arc::clone(&self.context), Arc::clone(&self.groups));
                 self.context.spawn(async move {
                     let is_better =
@@ -147,7 +148,8 @@ impl<R: Runtime> FailureMonitor<R> {
                     shutdown::transfer_leaderships_to(&context, &groups, &is_better).await;
                 });
             }
-            (true, Some(since)) if now.since(since) >= TRANSFER_TIME => {
+            (true, Some(due)) if now >= due => {
+                self.silence_due = Some(now + PEERS_LIFE.max(self.groups.scan_interval()));
                 let detector = self.context.detector();
                 let is_better = |node| detector.with(|it, now| it.yields_to(now, node));
                 let groups = self.groups.all();
