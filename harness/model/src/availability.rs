@@ -43,8 +43,8 @@ impl Kind {
     #[must_use]
     pub const fn pause(self) -> Duration {
         Duration::from_millis(match self {
-            Self::Fsync | Self::Read => 100,
-            Self::Create | Self::LargeWrite | Self::LockCheck => 250,
+            Self::Fsync | Self::Read => 150,
+            Self::Create | Self::LargeWrite | Self::LockCheck => 500,
         })
     }
 }

@@ -14,12 +14,14 @@ use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, Reply};
 
-/// Large enough to be written to the data disk before the log, and to be read off the group's task.
+/// A payload above 256 KiB is written to the data disk before the log.
+const WRITE_BYTES: usize = 260 << 10;
+/// Large enough to be read off the group's task.
 const LARGE_BYTES: usize = 64 << 10;
 /// The cold file has so many large blocks, each filled with its number.
 const COLD_BLOCKS: u8 = 8;
 /// The file of large writes grows to so many blocks.
-const LARGE_BLOCKS: u64 = 128;
+const LARGE_BLOCKS: u64 = 32;
 const HOLDER: LockOwner = LockOwner(1);
 const WHOLE_FILE: LockRange = LockRange {
     start: 0,
@@ -190,8 +192,8 @@ impl Mount {
                 recorded(self.locked.fsync()).await?;
             }
             Kind::LargeWrite => {
-                let offset = round % LARGE_BLOCKS * LARGE_BYTES as u64;
-                recorded(self.large.write(offset, vec![fill; LARGE_BYTES])).await?;
+                let offset = round % LARGE_BLOCKS * WRITE_BYTES as u64;
+                recorded(self.large.write(offset, vec![fill; WRITE_BYTES])).await?;
                 recorded(self.large.fsync()).await?;
             }
             Kind::Create => {

@@ -161,11 +161,11 @@ impl Scenario {
             Target::Link => self.victim,
             Target::Host | Target::Everywhere => third.expect("there are three"),
         };
+        // The first mount may read from its own host's replica. The second does not know its host, and reads from leaders.
+        for machine in self.host(self.peer) {
+            self.bed.world().network().set_machine_id(machine, 1);
+        }
         for host in [self.peer, other] {
-            for machine in self.host(host) {
-                let network = self.bed.world().network();
-                network.set_machine_id(machine, 1 + host as u128);
-            }
             let (guest, record) = (&self.bed.guests()[host], self.record.clone());
             let process = self.bed.start_process(guest, Principal::Cluster);
             let mount = (process.clone()).run(move |access| Mount::prepare(access, host, record));
