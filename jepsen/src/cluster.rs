@@ -19,6 +19,7 @@ use crate::disk;
 use crate::log::Log;
 use crate::network::{Machine, Network};
 use crate::seats::Seat;
+use crate::slow_disk::SlowDisks;
 
 const PORT: u16 = 7790;
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -34,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) mounts: usize,
     /// Give each node a small disk that can be filled.
     pub(crate) own_disks: bool,
+    /// Let the nodes' disk operations be delayed. This needs a C compiler.
+    pub(crate) slow_disks: bool,
     /// Use a secret, and so TLS.
     pub(crate) secure: bool,
     /// The extra arguments of the nodes, apart from the spare.
@@ -47,6 +50,7 @@ pub(crate) struct Plan {
 #[derive(Clone)]
 struct Layout {
     network: Arc<Network>,
+    slow_disks: Option<SlowDisks>,
     nodes: usize,
 }
 
@@ -62,7 +66,11 @@ impl Layout {
 
 impl Hosts for Layout {
     fn command(&self, host: Host, program: &Path) -> Command {
-        self.network.command(self.machine(host), program)
+        let mut command = self.network.command(self.machine(host), program);
+        if let (Host::Node(node), Some(disks)) = (host, &self.slow_disks) {
+            disks.preload(node, &mut command);
+        }
+        command
     }
 
     fn listen_address(&self, host: Host) -> Result<String> {
@@ -123,7 +131,12 @@ impl Cluster {
     pub(crate) fn start(plan: &Plan, log: &Log) -> Result<Self> {
         let (nodes, mounts, home) = (plan.nodes, plan.mounts, plan.home.canonicalize()?);
         let network = Arc::new(Network::new(2 + nodes + mounts)?);
-        let layout = Layout { network, nodes };
+        let slow_disks = plan.slow_disks.then(|| SlowDisks::new(&home, nodes + 1));
+        let layout = Layout {
+            network,
+            slow_disks: slow_disks.transpose()?,
+            nodes,
+        };
         let mut disks = Disks(Vec::new());
         if plan.own_disks {
             disks
@@ -197,6 +210,11 @@ impl Cluster {
     /// The machines of all nodes.
     pub(crate) fn machines(&self) -> Vec<Machine> {
         (0..self.size()).map(|node| self.machine(node)).collect()
+    }
+
+    /// The controls of the nodes' disk latencies.
+    pub(crate) fn slow_disks(&self) -> Result<&SlowDisks> {
+        (self.layout.slow_disks.as_ref()).context("this cluster's disks cannot be slowed down")
     }
 
     /// Fills a node's own disk.

@@ -5,6 +5,7 @@
 
 mod client;
 mod cluster;
+mod cpu_quota;
 mod descriptors;
 mod disk;
 mod errno;
@@ -12,6 +13,7 @@ mod exerciser;
 mod features;
 mod figures;
 mod files;
+mod gray;
 mod lanes;
 mod log;
 mod nemesis;
@@ -20,6 +22,7 @@ mod policies;
 mod report;
 mod run;
 mod seats;
+mod slow_disk;
 mod soak;
 mod takeover;
 mod verdict;
@@ -66,12 +69,14 @@ enum Command {
     },
     /// Run every feature under every fault on long-lived processes; exit code 1 if their resources keep growing
     Soak(soak::Options),
+    /// Run a steady load while a machine or link half fails; exit code 1 if calls suffer, or status does not report it
+    Gray(gray::Options),
     /// Access one file in every way through several mounts; exit code 1 if they are not coherent
     Exercise(exerciser::Options),
     /// One process of `exercise`
     #[command(hide = true)]
     ExerciseProcess { assignment: String },
-    /// List workloads and nemeses
+    /// List scenarios, workloads and nemeses
     List,
     /// One transaction of the `mmap` workload
     #[command(hide = true)]
@@ -154,6 +159,7 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Run(arguments) => all(&arguments),
         Command::Soak(options) => run_soak(&options),
+        Command::Gray(options) => run_gray(&options),
         Command::Exercise(options) => run_exerciser(&options),
         Command::ExerciseProcess { assignment } => {
             exerciser::run_process(&assignment).map(|()| true)
@@ -176,6 +182,10 @@ fn main() -> ExitCode {
 }
 
 fn list() {
+    println!("scenarios of `gray`:");
+    for scenario in gray::SCENARIOS {
+        println!("  {:<20} {}", scenario.name, scenario.about);
+    }
     println!("workloads:");
     for workload in workloads::TABLE {
         println!("  {:<16} {}", workload.name, workload.about);
@@ -266,6 +276,34 @@ fn run_soak(options: &soak::Options) -> Result<bool> {
     }
     println!("samples and logs are in {}", home.display());
     passed
+}
+
+/// Returns whether all selected scenarios passed.
+fn run_gray(options: &gray::Options) -> Result<bool> {
+    let table = Vec::from_iter(gray::SCENARIOS);
+    let scenarios = named("scenario", &table, &options.scenario, |one| one.name)?;
+    require_root()?;
+    let binary = find_binary(options.binary.as_deref())?;
+    let mut passed = true;
+    for scenario in scenarios {
+        let home = options.out.join(format!("gray-{}", scenario.name));
+        let cluster = home.join("cluster");
+        let _lock = recreate(&home, &cluster)?;
+        let result = gray::run(scenario, options, &binary, &cluster);
+        disk::unmount_below(&home)?;
+        cluster::remove_data(&cluster)?;
+        let violations = result.unwrap_or_else(|error| vec![format!("{error:#}")]);
+        if !violations.is_empty() {
+            println!(
+                "{}: FAILED; logs are in {}",
+                scenario.name,
+                cluster.display()
+            );
+            violations.iter().for_each(|it| println!("  {it}"));
+            passed = false;
+        }
+    }
+    Ok(passed)
 }
 
 /// Returns whether all rounds passed.

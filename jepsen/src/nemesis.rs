@@ -4,6 +4,7 @@
 
 pub(crate) mod admin;
 mod changes;
+pub(crate) mod gray;
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
@@ -11,6 +12,7 @@ use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand_chacha::ChaCha8Rng;
 
+use self::gray::GrayFault;
 use crate::cluster::Cluster;
 use crate::log::Reach;
 use crate::network::Machine;
@@ -57,6 +59,11 @@ impl Nemesis {
     /// Whether it may fill a disk: each node needs one of its own then.
     pub(crate) fn fills_disks(&self) -> bool {
         ["full", "mixed"].contains(&self.name)
+    }
+
+    /// Whether it delays disk operations.
+    pub(crate) fn slows_disks(&self) -> bool {
+        ["slow-sync", "data-disk", "slow-reads"].contains(&self.name)
     }
 }
 
@@ -255,7 +262,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
     ),
     nemesis(
         "mixed",
-        "any of these but `wipe`, one after the other",
+        "any of the above but `wipe`, one after the other",
         |cluster, random| {
             let all = [
                 OF_NODES,
@@ -302,6 +309,65 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "rolling-restart",
         "SIGTERM and a new start of each node, one by one",
         changes::rolling_restart,
+    ),
+    nemesis(
+        "slow-sync",
+        "a node's syncs take 500 ms, 2 s or 5 s",
+        |cluster, random| {
+            gray::on_any_node(
+                &[500, 2_000, 5_000].map(GrayFault::SlowSyncs),
+                cluster,
+                random,
+            )
+        },
+    ),
+    nemesis(
+        "data-disk",
+        "a node's data disk is slow or hangs, and its log works",
+        |cluster, random| {
+            gray::on_any_node(
+                &[500, gray::HANGS].map(GrayFault::SlowDataDisk),
+                cluster,
+                random,
+            )
+        },
+    ),
+    nemesis(
+        "slow-reads",
+        "a node's reads of file data are slow or hang",
+        |cluster, random| {
+            gray::on_any_node(
+                &[500, gray::HANGS].map(GrayFault::SlowReads),
+                cluster,
+                random,
+            )
+        },
+    ),
+    nemesis("starved", "a node gets 1% of a core", |cluster, random| {
+        gray::on_any_node(&[GrayFault::Starved], cluster, random)
+    }),
+    nemesis(
+        "lossy",
+        "a node's link loses 15% of its packets, one way or both",
+        |cluster, random| {
+            gray::on_any_node(&gray::DIRECTIONS.map(GrayFault::Lossy), cluster, random)
+        },
+    ),
+    nemesis(
+        "large-packets",
+        "a node's link drops full packets, one way or both",
+        |cluster, random| {
+            gray::on_any_node(
+                &gray::DIRECTIONS.map(GrayFault::DropsLargePackets),
+                cluster,
+                random,
+            )
+        },
+    ),
+    nemesis(
+        "cut-link",
+        "one link from a node to another, or to a mount, is cut one way or both",
+        gray::cut_any_link,
     ),
 ];
 

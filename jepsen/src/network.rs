@@ -4,14 +4,16 @@
 //! it goes with the value. Deliberately knows nothing of what runs on the machines.
 //!
 //! One direction between two machines is cut by teaching the sender a hardware address that nobody has: its frames leave
-//! and are thrown away, as by a broken cable. No packet filter is needed for that.
+//! and are thrown away, as by a broken cable. No packet filter is needed for that. Loss and size limits need nftables.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 use polyfs_processes::{self as processes, Echo};
 
 /// A machine, by its number in the network.
@@ -26,10 +28,21 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// Machines that a network may have: their addresses end in 1 to this.
 pub(crate) const MACHINES_MAX: usize = 250;
 
+/// Which packets a link drops.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Dropped {
+    /// This percentage, at random.
+    Percent(u8),
+    /// Those above this size, as with a wrong MTU.
+    AboveBytes(u16),
+}
+
 /// See the module.
 pub(crate) struct Network {
     prefix: String,
     machines: usize,
+    /// The machines that have a packet filter.
+    filtered: Mutex<BTreeSet<Machine>>,
 }
 
 impl Network {
@@ -38,7 +51,11 @@ impl Network {
         ensure!(machines <= MACHINES_MAX, "{machines} machines are too many");
         remove_abandoned()?;
         let prefix = format!("{PREFIX}{}", std::process::id());
-        let network = Self { prefix, machines };
+        let network = Self {
+            prefix,
+            machines,
+            filtered: Mutex::default(),
+        };
         let switch = network.namespace("sw");
         let mut names = format!("netns add {switch}\n");
         for machine in network.all() {
@@ -65,7 +82,8 @@ impl Network {
         Ok(network)
     }
 
-    fn all(&self) -> impl Iterator<Item = Machine> + use<> {
+    /// Every machine.
+    pub(crate) fn all(&self) -> impl Iterator<Item = Machine> + use<> {
         (0..self.machines).map(Machine)
     }
 
@@ -109,6 +127,34 @@ impl Network {
         Ok(())
     }
 
+    /// Drops packets from these machines as they arrive at `to`, so that their senders get no error.
+    pub(crate) fn drop_packets(
+        &self,
+        from: &[Machine],
+        to: Machine,
+        dropped: Dropped,
+    ) -> Result<()> {
+        let sources = Vec::from_iter(from.iter().map(|it| self.address(*it))).join(", ");
+        let condition = match dropped {
+            Dropped::Percent(percent) => format!("numgen random mod 100 < {percent}"),
+            Dropped::AboveBytes(bytes) => format!("meta length > {bytes}"),
+        };
+        self.nft(
+            to,
+            &format!(
+                "add table ip faults; add chain ip faults input {{ type filter hook input priority 0; }}; \
+                 add rule ip faults input ip saddr {{ {sources} }} {condition} drop"
+            ),
+        )?;
+        self.filtered.lock().insert(to);
+        Ok(())
+    }
+
+    fn nft(&self, machine: Machine, commands: &str) -> Result<()> {
+        let mut command = self.command(machine, Path::new("nft"));
+        processes::check("nft (of nftables)", command.arg(commands), LIMIT).map(drop)
+    }
+
     /// What a machine sends passes at `rate` (as tc(8) writes it) and waits in line for up to 200 ms.
     pub(crate) fn slow(&self, machine: Machine, rate: &str) -> Result<()> {
         self.tc(
@@ -140,6 +186,10 @@ impl Network {
 
     /// Everybody reaches everybody again, at full speed.
     pub(crate) fn heal(&self) -> Result<()> {
+        let filtered = std::mem::take(&mut *self.filtered.lock());
+        for machine in filtered {
+            self.nft(machine, "delete table ip faults")?;
+        }
         for machine in self.all() {
             // Not `neighbour del`: it ends a batch at the first address that the machine does not know, even with -force.
             ip(

@@ -57,6 +57,7 @@ impl Setup {
             nodes: self.nodes,
             mounts: self.mounts,
             own_disks: self.nemesis.fills_disks(),
+            slow_disks: self.nemesis.slows_disks(),
             secure: self.secure,
             node_arguments: Vec::new(),
             metadata: self.metadata,

@@ -85,6 +85,7 @@ impl Site {
             nodes: NODES,
             mounts: MOUNTS.len(),
             own_disks: true,
+            slow_disks: false,
             secure: true,
             node_arguments: vec![format!("--http={HTTP_ADDRESS}")],
             metadata: Metadata::Durable,

@@ -86,7 +86,8 @@ fn cells(list: &str) -> Result<Vec<String>> {
             .collect()
     }
     let (workloads, nemeses) = list
-        .split_once("\nnemeses:\n")
+        .split_once("workloads:\n")
+        .and_then(|(_, rest)| rest.split_once("\nnemeses:\n"))
         .context("`polyfs-jepsen list` names no nemeses")?;
     let (workloads, nemeses) = (names(workloads), names(nemeses));
     let mut cells = Vec::new();
@@ -105,7 +106,7 @@ mod tests {
 
     #[test]
     fn every_cell_comes_once_and_the_first_ones_cover_both_axes() {
-        let list = "workloads:\n  a  one\n  b  two\nnemeses:\n  x  one\n  y  two\n  z  three\n";
+        let list = "scenarios:\n  s  one\nworkloads:\n  a  one\n  b  two\nnemeses:\n  x  one\n  y  two\n  z  three\n";
         let expected = ["a/x", "b/y", "a/z", "b/x", "a/y", "b/z"];
         assert_eq!(cells(list).unwrap(), expected);
     }
