@@ -249,7 +249,7 @@ fn run_or_skip(
 
 /// Does what may need a package registry, which a test cannot reach from its network namespace.
 fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
-    if test.id.starts_with("jepsen-") {
+    if test.id.starts_with("jepsen-") || test.id.starts_with("gray-") {
         jepsen::build(&workspace.root, &workspace.target)?;
     }
     if test.id == console::CONSOLE.id {

@@ -26,6 +26,7 @@ mod files;
 pub(crate) mod fixture;
 pub(crate) mod format;
 mod formation;
+mod gray;
 mod helm;
 mod hosts;
 mod idle;
@@ -142,6 +143,10 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &faults::MAJORITY,
     &outage::QUORUM,
     &outage::PAUSED,
+    &gray::ELECTION,
+    &gray::DATA_DISK,
+    &gray::LOSSY,
+    &gray::CUT_LINK,
     &mirrors::DIRECTORY,
     &mirrors::SFTP,
     &mirrors::S3,
@@ -212,6 +217,10 @@ pub(crate) const LONG: &[&TestCase] = &[
     &packages::CARGO_INSTALL,
     &tree::COPY,
     &faults::PAUSE,
+    &gray::LEADER,
+    &gray::FOLLOWER,
+    &gray::EVERYWHERE,
+    &gray::STATUS,
     &powercut::KILL,
     &live::SQLITE,
     &keeper::POSTGRES,
