@@ -178,6 +178,14 @@ impl Notes {
         self.0.lock().failures.clone()
     }
 
+    /// When each call that a seat waits for began, and whether it is a read.
+    pub(crate) fn pending(&self, seat: Seat) -> Vec<(Duration, bool)> {
+        let noted = self.0.lock();
+        let is_read = |call: usize| matches!(noted.history.events()[call].call, Call::Read { .. });
+        let calls = noted.under_way.get(&seat).into_iter().flatten();
+        calls.map(|it| (noted.times[it].0, is_read(*it))).collect()
+    }
+
     pub(crate) fn times(&self) -> Times {
         self.0.lock().times.clone()
     }

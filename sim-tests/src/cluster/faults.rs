@@ -2,9 +2,10 @@
 //!
 //! Owns the kinds of faults and the drawing of a round. How each is carried out, its end included, is below: [`power`] for
 //! what restarts machines, [`ways`] for what slows or parts them, [`disks`] for what disks do, [`groups`] for what
-//! happens to leaders and logs, [`members`] for nodes that leave and regions that split.
+//! happens to leaders and logs, [`members`] for nodes that leave and regions that split, [`gray`] for what half works.
 
 mod disks;
+mod gray;
 mod groups;
 mod members;
 mod outages;
@@ -55,7 +56,7 @@ pub enum Fault {
     Isolation,
     /// Nothing gets to a node, or nothing from it.
     OneWay,
-    /// Two nodes can't reach each other.
+    /// One link is cut, in one direction or both: between two nodes, or between a node and a mount.
     PairCut,
     /// The network falls into two parts.
     Halves,
@@ -105,6 +106,24 @@ pub enum Fault {
     LongOutage,
     /// One of three nodes is restored from a snapshot taken while it ran, and starts beside a node that lags.
     LiveRollback,
+    /// A node's syncs take 500 ms, 2 s or 5 s.
+    SlowSyncs,
+    /// A node's data disk is slow or hangs, and its log works.
+    SlowDataDisk,
+    /// A node's reads of file data are slow or hang.
+    SlowReads,
+    /// A node gets 1% of a core.
+    Starved,
+    /// A node's links lose packets.
+    Lossy,
+    /// A node's links drop large frames.
+    LargeFramesLost,
+    /// All nodes have slow disks, are starved or lose packets, and one may be killed meanwhile.
+    AllSlow,
+    /// All data disks hang, for so long that status must report it.
+    AllDataDisksHang,
+    /// One node is full while another is down.
+    FullAndDown,
 }
 
 /// What goes wrong beside these where the master splits and moves.
@@ -116,7 +135,7 @@ pub(super) const ELASTIC: [Fault; 5] = [
     Fault::SplitMissed,
 ];
 
-pub(super) const FAULTS: [Fault; 36] = [
+pub(super) const FAULTS: [Fault; 45] = [
     Fault::NodeCrash,
     Fault::NodeCrash,
     Fault::LeaderCrash,
@@ -153,6 +172,15 @@ pub(super) const FAULTS: [Fault; 36] = [
     Fault::SnapshotCut,
     Fault::SnapshotCut,
     Fault::Unborn,
+    Fault::SlowSyncs,
+    Fault::SlowDataDisk,
+    Fault::SlowReads,
+    Fault::Starved,
+    Fault::Lossy,
+    Fault::LargeFramesLost,
+    Fault::AllSlow,
+    Fault::AllDataDisksHang,
+    Fault::FullAndDown,
 ];
 
 /// What a fault concerns: two with the same scope would undo each other, but for those of nodes.
@@ -191,7 +219,13 @@ impl Fault {
             | Self::Stall
             | Self::SyncFails
             | Self::Full
-            | Self::Rot => Scope::Node,
+            | Self::Rot
+            | Self::SlowSyncs
+            | Self::SlowDataDisk
+            | Self::SlowReads
+            | Self::Starved
+            | Self::Lossy
+            | Self::LargeFramesLost => Scope::Node,
             Self::MountCrash | Self::MountPause | Self::MountLost => Scope::Mount,
             Self::Waypoint => Scope::Waypoint,
             Self::Weather | Self::Slow => Scope::Ways,
@@ -210,7 +244,10 @@ impl Fault {
             | Self::SnapshotCut
             | Self::BirthCut
             | Self::SplitMissed
-            | Self::SplitLagged => Scope::Everything,
+            | Self::SplitLagged
+            | Self::AllSlow
+            | Self::AllDataDisksHang
+            | Self::FullAndDown => Scope::Everything,
         }
     }
 
@@ -233,6 +270,7 @@ impl Fault {
         matches!(
             self,
             Self::Full
+                | Self::FullAndDown
                 | Self::Rot
                 | Self::SetBack
                 | Self::LiveRollback
@@ -304,15 +342,15 @@ impl Cluster {
     /// As [`Self::some_faults`], with the node that the first fault hits.
     pub(super) async fn some_faults_at(&self, first: Option<usize>) {
         let began = self.world.now();
-        if self.fault_round(first).await {
-            self.judge_gap(began).await;
+        if let Some(fault) = self.fault_round(first).await {
+            self.judge_gap(fault, began).await;
         }
     }
 
-    /// Injects one round of faults. Returns whether the bound on failover applies to it.
-    pub(super) async fn fault_round(&self, mut first: Option<usize>) -> bool {
+    /// Injects one round of faults. Returns its only fault, if the bound on failover applies to it.
+    pub(super) async fn fault_round(&self, mut first: Option<usize>) -> Option<Fault> {
         let mut atlas = Atlas::default();
-        let (mut together, mut is_of_one) = (Vec::new(), false);
+        let (mut together, mut bounded) = (Vec::new(), None);
         let count = [1, 1, 1, 2, 3, 4][self.below(6)];
         for _ in 0..if self.plan.singly { 1 } else { count } {
             let fault = self.plan.mix[self.below(self.plan.mix.len())];
@@ -320,7 +358,7 @@ impl Cluster {
             if atlas.admits(fault, number, &self.shared) {
                 let delay = Duration::from_millis(self.world.random() % APART);
                 let is_first = together.is_empty();
-                is_of_one = is_first && self.is_of_one_node(fault, number);
+                bounded = (is_first && self.is_of_one_node(fault, number)).then_some(fault);
                 together.push(async move {
                     if !is_first {
                         self.world.sleep(delay).await;
@@ -333,7 +371,7 @@ impl Cluster {
             self.shared.seen.mark("several faults at a time");
         }
         join_all(together).await;
-        is_of_one
+        bounded
     }
 
     /// Injects one fault, and records it in the story.
@@ -413,6 +451,15 @@ impl Cluster {
             Fault::BirthCut => self.cut_birth().await,
             Fault::SplitMissed => self.miss_split(number).await,
             Fault::SplitLagged => self.lag_behind_split(number).await,
+            Fault::SlowSyncs
+            | Fault::SlowDataDisk
+            | Fault::SlowReads
+            | Fault::Starved
+            | Fault::Lossy
+            | Fault::LargeFramesLost => self.half_fail(fault, number).await,
+            Fault::AllSlow => self.slow_down_all(number).await,
+            Fault::AllDataDisksHang => self.hang_all_data_disks().await,
+            Fault::FullAndDown => self.fill_beside_dead(number).await,
         }
     }
 

@@ -310,7 +310,11 @@ fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, recorders: Recorders)
         };
         let cluster = Cluster::with_recorders(world, other.unwrap_or(drawn), recorders);
         let formed = cluster.form().await;
-        cluster.with_operator(cluster.work()).await;
+        select(
+            Box::pin(cluster.with_operator(cluster.work())),
+            Box::pin(cluster.check_status(&|| cluster.pending_calls())),
+        )
+        .await;
         cluster.stabilise().await;
         cluster.finish(formed).await
     })

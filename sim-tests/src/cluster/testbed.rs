@@ -12,6 +12,7 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
 
+pub use super::checkers::status::PendingCall;
 use super::checkers::{expected_alarms, orphans, replicas};
 pub use super::snapshots::process::Process;
 use super::{Cluster, Fault, Plan, atlas, programs};
@@ -96,6 +97,19 @@ impl Testbed {
     pub async fn fault_round(&self) {
         self.cluster.fault_round(None).await;
         self.cluster.restart_stopped();
+    }
+
+    /// The faults that have been injected so far.
+    #[must_use]
+    pub fn faults(&self) -> Vec<Fault> {
+        let faults = self.cluster.shared.story.faults();
+        faults.iter().map(|it| it.fault).collect()
+    }
+
+    /// Checks that status reports stuck calls, and never returns. `pending` lists the calls of each healthy mount that wait
+    /// only for the cluster. A violation appears in [`Self::findings`].
+    pub async fn check_status(&self, pending: &dyn Fn() -> Vec<Vec<PendingCall>>) {
+        self.cluster.check_status(pending).await;
     }
 
     /// Injects one fault, whether or not the groups can spare the node. Returns when it has ended.
@@ -207,7 +221,7 @@ impl Testbed {
     /// Lists those that no injected fault explains, and that have neither one of these types nor one of these texts.
     pub fn check_errors(&self, types: &[LogEvent], texts: &[&str]) -> Result<(), String> {
         let shared = &self.cluster.shared;
-        let struck: Vec<_> = shared.story.faults().iter().map(|it| it.fault).collect();
+        let struck = self.faults();
         let alarms = (types.iter()).fold(shared.seen.alarms(), |all, it| all.without(*it));
         alarms.judge(&[&expected_alarms(&struck), texts].concat())
     }

@@ -26,6 +26,7 @@ use super::admin::Admin;
 use super::disk_cache::DiskCache;
 use super::feature::Feature;
 use super::journal::Journal;
+use super::pending::PendingCalls;
 
 const POLL_MS: usize = 300;
 /// Covers the 30 s after which a retired replica is replaced.
@@ -36,6 +37,7 @@ pub(super) struct Cluster {
     pub(super) admin: Admin,
     pub(super) journal: Journal,
     pub(super) disk_cache: DiskCache,
+    pub(super) calls: PendingCalls,
     /// The run has given a mount cause to log lost writes.
     pub(super) may_lose_writes: Cell<bool>,
     /// The run has given a mount cause to log that it is fenced.
@@ -52,6 +54,7 @@ impl Cluster {
             admin: Admin::start(&bed),
             idle_guests: bed.guests()[1..].to_vec().into(),
             disk_cache: DiskCache::default(),
+            calls: PendingCalls::default(),
             may_lose_writes: false.into(),
             has_fenced: false.into(),
             may_lack_shards: false.into(),

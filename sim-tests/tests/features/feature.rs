@@ -115,6 +115,15 @@ pub(super) const MARKS: &Table = &[
             "all space returned",
         ],
     ),
+    (
+        "gray faults",
+        &[
+            "action beside a slow disk",
+            "action beside a starved node",
+            "action beside a faulty link",
+            "action while all nodes were slow",
+        ],
+    ),
     ("stale mounts", &["file read without a quorum"]),
     ("quotas", &["quota enforced", "quota enforced on a clone"]),
     (

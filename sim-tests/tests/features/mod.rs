@@ -30,6 +30,7 @@ mod model;
 mod mount;
 mod offline;
 mod outage;
+mod pending;
 mod pools;
 mod recovery;
 mod run;

@@ -202,6 +202,7 @@ impl Mount {
     }
 
     async fn call(&self, call: Call) -> Outcome {
+        let _pending = self.cluster.calls.begin(self.machine.name(), &call);
         let (client, (done, outcome)) = (self.client.clone(), oneshot::channel());
         let begin = |_| async move {
             client.call(call, Box::new(move |outcome| drop(done.send(outcome))));
@@ -567,6 +568,7 @@ impl Mount {
 
 fn release(cluster: &Cluster, machine: &Machine) {
     machine.crash();
+    cluster.calls.remove_mount(machine.name());
     cluster.idle_guests.borrow_mut().push(machine.clone());
 }
 

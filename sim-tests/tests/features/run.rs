@@ -34,7 +34,7 @@ use super::{actions, maintenance, pools, recovery, unequal_disks};
 const GUESTS: usize = 11;
 const LIMIT: Duration = Duration::from_secs(900);
 /// The faults that destroy no disk. Actions and `recover` add those.
-const FAULTS: [Fault; 18] = [
+const FAULTS: [Fault; 26] = [
     Fault::NodeCrash,
     Fault::LeaderCrash,
     Fault::LeaderCrash,
@@ -53,6 +53,14 @@ const FAULTS: [Fault; 18] = [
     Fault::Stall,
     Fault::Handover,
     Fault::SnapshotCut,
+    Fault::SlowSyncs,
+    Fault::SlowDataDisk,
+    Fault::SlowReads,
+    Fault::Starved,
+    Fault::Lossy,
+    Fault::LargeFramesLost,
+    Fault::AllSlow,
+    Fault::AllDataDisksHang,
 ];
 
 pub(super) struct Outcome {
@@ -229,7 +237,11 @@ async fn work(workload: &mut Workload) {
         let is_over = Cell::new(false);
         let faults = async {
             cluster.sleep_ms(cluster.within(0..100)).await;
-            cluster.bed.fault_round().await;
+            select(
+                Box::pin(cluster.bed.fault_round()),
+                Box::pin(cluster.bed.check_status(&|| cluster.calls.by_mount())),
+            )
+            .await;
             is_over.set(true);
         };
         let meanwhile = async {
@@ -244,6 +256,17 @@ async fn work(workload: &mut Workload) {
         };
         join(faults, meanwhile).await;
         cluster.settle().await;
+    }
+    for fault in cluster.bed.faults() {
+        cluster.journal.mark(match fault {
+            Fault::SlowSyncs | Fault::SlowDataDisk | Fault::SlowReads => {
+                "action beside a slow disk"
+            }
+            Fault::Starved => "action beside a starved node",
+            Fault::Lossy | Fault::LargeFramesLost | Fault::PairCut => "action beside a faulty link",
+            Fault::AllSlow | Fault::AllDataDisksHang => "action while all nodes were slow",
+            _ => continue,
+        });
     }
 }
 

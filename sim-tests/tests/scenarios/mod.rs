@@ -149,3 +149,23 @@ fn the_advice_of_the_status_ends_the_wait_for_a_replacement() {
     support::sweep(0..1, 1)
         .run(|seed| support::check(&cluster::replacement::lose_the_fifth_node(seed), &[]));
 }
+
+#[test]
+fn a_mount_at_the_end_of_a_cut_link_goes_on() {
+    let plan = Plan {
+        rounds: 3,
+        mount_inside: Some(1),
+        ..Plan::of(Fault::PairCut)
+    };
+    check(&plan, 0..4, "one link cut");
+}
+
+#[test]
+fn status_reports_the_calls_that_wait_for_hanging_data_disks() {
+    let plan = Plan {
+        rounds: 2,
+        size_max: 150_000,
+        ..Plan::of(Fault::AllDataDisksHang)
+    };
+    check(&plan, 0..2, "stuck calls reported");
+}

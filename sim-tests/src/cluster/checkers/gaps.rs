@@ -1,6 +1,8 @@
-//! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s.
+//! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s. If the node or one link
+//! only half fails, the bound is 5 s, since the fault must first be told apart from load.
 //!
-//! Owns which faults count as that. A mount in that node goes with it: the calls of all others are judged.
+//! Owns which faults count as that. A mount in that node goes with it, unless only a link is cut. The calls of all others
+//! are judged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,19 +14,33 @@ use crate::cluster::programs::INSIDE;
 use crate::cluster::{Cluster, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
+const GRAY_GAP_MAX: Duration = Duration::from_secs(5);
 /// Every mount makes a call within this, however short a fault was.
 const AFTER: Duration = Duration::from_millis(500);
 /// The bound is for a local network: a call may need dozens of round trips.
 const LATENCY_MAX: Duration = Duration::from_millis(5);
 
 impl Fault {
-    /// A one-way cut is judged in real clusters only: TCP stops sending when nothing is acknowledged. The simulated network
-    /// goes on, and so a leader that hears nobody keeps its followers until their connections break.
+    /// Whether it affects only one machine or link.
     pub(in crate::cluster) fn is_of_one_machine(self) -> bool {
         matches!(
             self.scope(),
             Scope::Node | Scope::Groups | Scope::Members | Scope::Waypoint
-        ) && !matches!(self, Self::PairCut | Self::OneWay)
+        )
+    }
+
+    fn gap_max(self) -> Duration {
+        match self {
+            Self::PairCut
+            | Self::OneWay
+            | Self::SlowSyncs
+            | Self::SlowDataDisk
+            | Self::SlowReads
+            | Self::Starved
+            | Self::Lossy
+            | Self::LargeFramesLost => GRAY_GAP_MAX,
+            _ => GAP_MAX,
+        }
     }
 }
 
@@ -42,12 +58,22 @@ impl Cluster {
     }
 
     /// Judges the calls that were under way from then until now.
-    pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
-        let during = from.saturating_sub(GAP_MAX)..self.world.now() + AFTER;
-        self.world.sleep(GAP_MAX + AFTER).await;
+    pub(in crate::cluster) async fn judge_gap(&self, fault: Fault, from: Duration) {
+        let gap_max = fault.gap_max();
+        let during = from.saturating_sub(gap_max)..self.world.now() + AFTER;
+        self.world.sleep(gap_max + AFTER).await;
         let (notes, history) = (&self.shared.notes, self.shared.notes.history());
         let mut calls = notes.times();
-        calls.retain(|call, _| notes.seat_of(history.events()[*call].client) != INSIDE);
+        // The calls of a mount that has died with its node never end.
+        let is_inside_healthy = self
+            .shared
+            .story
+            .faults()
+            .iter()
+            .all(|it| it.fault == Fault::PairCut);
+        calls.retain(|call, _| {
+            is_inside_healthy || notes.seat_of(history.events()[*call].client) != INSIDE
+        });
         let calls = calls.into_values().filter(|(made, answered)| {
             during.contains(made) && answered.is_none_or(|at| at > from)
         });
@@ -58,7 +84,7 @@ impl Cluster {
         self.shared
             .seen
             .mark("gap under the fault of one node judged");
-        if gap > GAP_MAX {
+        if gap > gap_max {
             self.shared.laws.break_one(format!(
                 "the fault of one node kept a call waiting: {gap:.2?}, after {from:.3?}"
             ));

@@ -13,6 +13,7 @@ mod liveness;
 mod one_cluster;
 pub(super) mod orphans;
 pub(super) mod replicas;
+pub(super) mod status;
 pub(super) mod vacating;
 
 use std::sync::LazyLock;

@@ -46,22 +46,6 @@ impl Cluster {
         self.reconnect(node);
     }
 
-    pub(super) async fn cut_pair(&self, number: usize) {
-        let next = (number + 1) % self.plan.nodes;
-        let node = &self.machines.nodes[number];
-        let other = match self.plan.nodes {
-            1 => &self.machines.mounts[0],
-            _ => &self.machines.nodes[next],
-        };
-        // Either may have the mount inside.
-        let longest = self.longest(number).min(self.longest(next));
-        self.disturb(node);
-        self.disturb(other);
-        self.world.network().partition(&[node], &[other]);
-        self.a_while(300, longest).await;
-        self.world.network().heal_between(node, other);
-    }
-
     /// Every machine is on one of two sides.
     pub(super) async fn part(&self) {
         let sides = self.world.random();
