@@ -33,8 +33,8 @@ const RATE_PERCENT_MIN: f64 = 70.0;
 const LEADER_MOVES_MAX: usize = 2;
 /// Each move may take a split vote.
 const TERMS_MAX: u64 = 5;
-/// An intermittent fault comes back so many times.
-const RELAPSES: usize = 6;
+/// An intermittent fault strikes so many times, each time for longer than [`PAUSE_MAX`].
+const RELAPSES: usize = 4;
 /// Longer than a call's timeout.
 const OUTLASTS_TIMEOUT: Duration = Duration::from_secs(40);
 /// Dozens of syncs of 5 s.
@@ -91,9 +91,9 @@ fn causes_no_flapping(target: Target, fault: GrayFault) {
     each(target, async move |scenario: &Scenario| {
         for _ in 0..RELAPSES {
             scenario.begin(fault);
-            scenario.wait(4 * SECOND).await;
+            scenario.wait(7 * SECOND).await;
             scenario.end_fault();
-            scenario.wait(4 * SECOND).await;
+            scenario.wait(5 * SECOND).await;
         }
         expect_steady_leaders(scenario);
         expect_short_pauses(scenario, &Kind::ALL);
