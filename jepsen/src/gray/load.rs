@@ -40,26 +40,30 @@ impl Load {
         };
         for kind in Kind::ALL {
             for (mount, point) in points.into_iter().enumerate() {
-                let worker = Worker { mount, kind };
-                let (point, record, is_over) =
-                    (point.to_owned(), record.clone(), Arc::clone(&load.is_over));
-                let (prepared, is_prepared) = mpsc::channel();
-                load.threads.push(std::thread::spawn(move || {
-                    let mut program = match Program::prepare(worker, point, record) {
-                        Ok(program) => program,
-                        Err(error) => return drop(prepared.send(Err(error))),
-                    };
-                    drop(prepared.send(Ok(())));
-                    for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                        let _recorded = program.work(round);
-                        std::thread::sleep(kind.pause());
-                    }
-                }));
-                let result = is_prepared.recv_timeout(START_LIMIT)?;
-                result.with_context(|| format!("{worker:?} cannot start"))?;
+                load.add(Worker { mount, kind }, point, record)?;
             }
         }
         Ok(load)
+    }
+
+    /// Starts a worker. A reader on a third mount reads the file of the first.
+    pub(super) fn add(&mut self, worker: Worker, point: &Path, record: &Record) -> Result<()> {
+        let (point, record, is_over) =
+            (point.to_owned(), record.clone(), Arc::clone(&self.is_over));
+        let (prepared, is_prepared) = mpsc::channel();
+        self.threads.push(std::thread::spawn(move || {
+            let mut program = match Program::prepare(worker, point, record) {
+                Ok(program) => program,
+                Err(error) => return drop(prepared.send(Err(error))),
+            };
+            drop(prepared.send(Ok(())));
+            for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                let _recorded = program.work(round);
+                std::thread::sleep(worker.kind.pause());
+            }
+        }));
+        let result = is_prepared.recv_timeout(START_LIMIT)?;
+        result.with_context(|| format!("{worker:?} cannot start"))
     }
 
     /// Waits until the workers have ended their calls.
@@ -100,11 +104,13 @@ impl Program {
             Kind::LargeWrite => File::create(path("large", worker.mount))?,
             Kind::Create => File::open(&point)?,
             Kind::Read => {
-                let path = path("cold", worker.mount);
-                let blocks = Vec::from_iter((0..COLD_BLOCKS).map(|it| vec![it; LARGE_BYTES]));
-                let written = File::create(&path)?;
-                written.write_all_at(&blocks.concat(), 0)?;
-                written.sync_all()?;
+                let path = path("cold", worker.mount % 2);
+                if !path.try_exists()? {
+                    let blocks = Vec::from_iter((0..COLD_BLOCKS).map(|it| vec![it; LARGE_BYTES]));
+                    let written = File::create(&path)?;
+                    written.write_all_at(&blocks.concat(), 0)?;
+                    written.sync_all()?;
+                }
                 File::options()
                     .read(true)
                     .custom_flags(nix::libc::O_DIRECT)

@@ -61,7 +61,7 @@ enum Script {
     Election { sync_ms: u32, has_timeout: bool },
     /// All nodes have the fault. Calls may hang.
     Stuck(GrayFault),
-    /// One node is full, and another dies. Reads go on.
+    /// A follower is full, and the leader dies. Reads go on.
     FullAndDown,
 }
 
@@ -172,7 +172,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ),
     scenario(
         "full-and-down",
-        "one node is full, and another dies",
+        "a follower is full, and the leader dies",
         Script::FullAndDown,
     ),
 ];
@@ -222,6 +222,8 @@ pub(crate) fn run(
             trial.fill(trial.victim)?;
             trial.wait(STUCK_SPAN / 2);
             trial.kill(trial.peer)?;
+            trial.wait(WINDOW);
+            trial.add_reader()?;
             trial.wait(STUCK_SPAN);
             (checked, is_pause_bounded) = (&[Kind::Read], true);
         }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use polyfs_model::availability::{Kind, Record};
+use polyfs_model::availability::{Kind, Record, Worker};
 use polyfs_processes::metadata::Metadata;
 use polyfs_schema::status::Verdict;
 
@@ -79,7 +79,7 @@ impl<'a> Trial<'a> {
             binary: binary.into(),
             home: home.into(),
             nodes: HOSTS,
-            mounts: MOUNTS,
+            mounts: MOUNTS + usize::from(own_disks),
             own_disks,
             slow_disks: true,
             secure: false,
@@ -117,7 +117,7 @@ impl<'a> Trial<'a> {
         // In a new cluster, the master's node also leads the regions.
         let leader = trial.cluster.master().context("status names no master")?;
         let next = (leader + 1) % HOSTS;
-        (trial.victim, trial.peer) = if options.follower {
+        (trial.victim, trial.peer) = if options.follower || own_disks {
             (next, leader)
         } else {
             (leader, next)
@@ -154,6 +154,13 @@ impl<'a> Trial<'a> {
         self.cluster.fill(node)?;
         self.undo.push(Box::new(move |it| it.make_room(node)));
         Ok(())
+    }
+
+    /// Starts a reader on the third mount. That knows no log position, so at first only a leader can serve it.
+    pub(super) fn add_reader(&mut self) -> Result<()> {
+        let (mount, kind) = (MOUNTS, Kind::Read);
+        let point = self.cluster.seats()[mount].path();
+        self.load.add(Worker { mount, kind }, point, &self.record)
     }
 
     /// Lets at least this time pass, and records the status. A command without a verdict claims nothing.

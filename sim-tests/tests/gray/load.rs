@@ -99,6 +99,77 @@ async fn call(client: &ClientHandle, call: Call) -> Outcome {
     }
 }
 
+async fn mount(access: Access<SimRuntime>) -> (ClientHandle, Ino) {
+    let config = ClientConfig {
+        volume: "default".into(),
+        read_only: false,
+        write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+    };
+    let opened = driver::open_through(access, config).await;
+    opened.expect("a healthy cluster can be mounted")
+}
+
+async fn recorded(client: &ClientHandle, record: &Record, worker: Worker, it: Call) -> Outcome {
+    let id = record.begin(worker);
+    let outcome = call(client, it).await;
+    record.end(id, &outcome);
+    outcome
+}
+
+async fn open_cold(client: &ClientHandle, ino: Ino) -> File {
+    let flags = OpenFlags {
+        write: false,
+        direct: true,
+        ..OpenFlags::READ_WRITE
+    };
+    match call(client, Call::Open { ino, flags }).await {
+        Ok(Reply::Opened(handle)) => File { ino, handle },
+        other => panic!("cannot open the cold file: {other:?}"),
+    }
+}
+
+async fn read_cold(
+    client: &ClientHandle,
+    record: &Record,
+    worker: Worker,
+    file: File,
+    round: u64,
+) -> Result<(), FsError> {
+    let block = round.to_le_bytes()[0] % COLD_BLOCKS;
+    let bytes = [PAGE_BYTES, LARGE_BYTES][usize::from(block % 2)];
+    let read = Call::Read {
+        ino: file.ino,
+        handle: file.handle,
+        offset: u64::from(block) * LARGE_BYTES as u64,
+        size: bytes.try_into().expect("a read is small"),
+    };
+    if recorded(client, record, worker, read).await? != Reply::Data(vec![block; bytes].into()) {
+        record.fail(worker, Failure::WrongData);
+    }
+    Ok(())
+}
+
+/// Starts a mount that only reads a cold file. It knows no log position, so at first only a leader can serve it.
+pub(super) async fn start_reader(
+    access: Access<SimRuntime>,
+    number: usize,
+    record: Record,
+    ino: Ino,
+) {
+    let (runtime, (client, _)) = (access.runtime().clone(), mount(access).await);
+    let file = open_cold(&client, ino).await;
+    let worker = Worker {
+        mount: number,
+        kind: Kind::Read,
+    };
+    runtime.clone().spawn(async move {
+        for round in 0.. {
+            let _recorded = read_cold(&client, &record, worker, file, round).await;
+            runtime.sleep(worker.kind.pause()).await;
+        }
+    });
+}
+
 /// A client and its open files. Its methods must run on its machine.
 #[derive(Clone)]
 pub(super) struct Mount {
@@ -114,13 +185,7 @@ pub(super) struct Mount {
 impl Mount {
     /// Mounts the default volume, writes its files, and takes its lock.
     pub(super) async fn prepare(access: Access<SimRuntime>, number: usize, record: Record) -> Self {
-        let config = ClientConfig {
-            volume: "default".into(),
-            read_only: false,
-            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
-        };
-        let opened = driver::open_through(access, config).await;
-        let (client, root) = opened.expect("a healthy cluster can be mounted");
+        let (client, root) = mount(access).await;
         let must = |it| async { call(&client, it).await.expect("the cluster is healthy") };
         let name = |kind| format!("{kind}{number}");
         let locked = File::of(must(create(root, name("locked"))).await);
@@ -130,15 +195,7 @@ impl Mount {
         must(written.write(0, Vec::from_iter(content).concat())).await;
         must(written.fsync()).await;
         must(written.release()).await;
-        let flags = OpenFlags {
-            write: false,
-            direct: true,
-            ..OpenFlags::READ_WRITE
-        };
-        let ino = written.ino;
-        let Reply::Opened(handle) = must(Call::Open { ino, flags }).await else {
-            panic!("expected a handle");
-        };
+        let cold = open_cold(&client, written.ino).await;
         let lock = Call::SetLock {
             ino: locked.ino,
             owner: HOLDER,
@@ -153,8 +210,12 @@ impl Mount {
             root,
             locked,
             large,
-            cold: File { ino, handle },
+            cold,
         }
+    }
+
+    pub(super) fn cold_file(&self) -> Ino {
+        self.cold.ino
     }
 
     /// The file whose lock it holds.
@@ -179,12 +240,7 @@ impl Mount {
     async fn work(&self, kind: Kind, round: u64, watched: Ino) -> Result<(), FsError> {
         let mount = self.number;
         let worker = Worker { mount, kind };
-        let recorded = |it| async {
-            let id = self.record.begin(worker);
-            let outcome = call(&self.client, it).await;
-            self.record.end(id, &outcome);
-            outcome
-        };
+        let recorded = |it| recorded(&self.client, &self.record, worker, it);
         let fill = round.to_le_bytes()[0];
         match kind {
             Kind::Fsync => {
@@ -201,19 +257,7 @@ impl Mount {
                 let file = File::of(recorded(create(self.root, name)).await?);
                 recorded(file.release()).await?;
             }
-            Kind::Read => {
-                let block = fill % COLD_BLOCKS;
-                let bytes = [PAGE_BYTES, LARGE_BYTES][usize::from(fill % 2)];
-                let read = Call::Read {
-                    ino: self.cold.ino,
-                    handle: self.cold.handle,
-                    offset: u64::from(block) * LARGE_BYTES as u64,
-                    size: bytes.try_into().expect("a read is small"),
-                };
-                if recorded(read).await? != Reply::Data(vec![block; bytes].into()) {
-                    self.record.fail(worker, Failure::WrongData);
-                }
-            }
+            Kind::Read => read_cold(&self.client, &self.record, worker, self.cold, round).await?,
             Kind::LockCheck => {
                 let test = Call::TestLock {
                     ino: watched,

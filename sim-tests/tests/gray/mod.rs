@@ -44,7 +44,15 @@ fn each<F>(target: Target, script: F)
 where
     F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
 {
-    support::sweep(0..6, 1).run(|seed| {
+    each_from(0, target, script);
+}
+
+/// `cargo test` runs only the `first` seed.
+fn each_from<F>(first: u64, target: Target, script: F)
+where
+    F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
+{
+    support::sweep(first..first + 6, 1).run(|seed| {
         let roles = [Role::Master, Role::RegionLeader, Role::Follower];
         scenario::run(seed, roles[(seed % 3) as usize], target, script);
     });
@@ -274,16 +282,18 @@ fn all_links_lose_large_frames() {
     is_reported(GrayFault::DropsLargeFrames(Direction::Both));
 }
 
-/// Writes may fail, since no quorum has space for them.
+/// Writes may fail, since no quorum has space for them. With the first seed, the full node is a follower that lags.
 #[test]
 fn one_node_is_full_and_another_dies() {
-    each(Target::Host, async |scenario: &Scenario| {
+    each_from(2, Target::Host, async |scenario: &Scenario| {
         scenario.bed.machines()[scenario.victim]
             .disk()
             .leave_free(0);
         scenario.wait(10 * SECOND).await;
         scenario.bed.kill(scenario.peer);
-        scenario.wait(20 * SECOND).await;
+        scenario.wait(5 * SECOND).await;
+        scenario.add_reader().await;
+        scenario.wait(15 * SECOND).await;
         expect_short_pauses(scenario, &[Kind::Read]);
         scenario.expect_no_failures(&[Kind::Read]);
     });

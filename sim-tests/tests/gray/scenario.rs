@@ -15,7 +15,7 @@ use polyfs_sim_tests::cluster::gray::GrayFault;
 use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
 use polyfs_sim_tests::cluster::{Fault, Plan};
 
-use super::load::Mount;
+use super::load::{self, Mount};
 
 const HOSTS: usize = 3;
 /// The guest of the operator. The others each share a host with the node of their number.
@@ -58,7 +58,8 @@ pub(super) struct Scenario {
     pub(super) began: Duration,
     target: Target,
     mounts: Vec<(Process, Mount)>,
-    _operator: Process,
+    /// The operator, and any further reader.
+    processes: RefCell<Vec<Process>>,
     fault: Cell<Option<GrayFault>>,
     violations: RefCell<Vec<String>>,
 }
@@ -119,7 +120,7 @@ impl Scenario {
             began: Duration::ZERO,
             target,
             mounts: Vec::new(),
-            _operator: operator,
+            processes: vec![operator].into(),
             baseline: Range::default(),
             fault: None.into(),
             violations: RefCell::default(),
@@ -182,6 +183,18 @@ impl Scenario {
     /// The simulated machines that stand for one host: its node's, and its mount's.
     fn host(&self, number: usize) -> [&Machine; 2] {
         [&self.bed.machines()[number], &self.bed.guests()[number]]
+    }
+
+    /// Starts a third mount, on the victim's host, which reads another mount's file.
+    pub(super) async fn add_reader(&self) {
+        let (host, record, ino) = (
+            self.victim,
+            self.record.clone(),
+            self.mounts[0].1.cold_file(),
+        );
+        let process = (self.bed).start_process(&self.bed.guests()[host], Principal::Cluster);
+        self.processes.borrow_mut().push(process.clone());
+        (process.run(move |access| load::start_reader(access, host, record, ino))).await;
     }
 
     /// Gives the mounts `--timeout never`.
