@@ -140,6 +140,7 @@ fn is_reported(fault: GrayFault) {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_syncs_in_500_ms() {
     is_masked(Target::Host, GrayFault::SlowSyncs(HALF_SECOND));
 }
@@ -150,11 +151,13 @@ fn one_disk_syncs_in_2_s() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_syncs_in_5_s() {
     is_masked(Target::Host, GrayFault::SlowSyncs(5 * SECOND));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_data_disk_is_slow() {
     is_masked(Target::Host, GrayFault::SlowDataDisk(HALF_SECOND));
 }
@@ -165,6 +168,7 @@ fn one_data_disk_hangs() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_reads_slowly() {
     is_masked(Target::Host, GrayFault::SlowReads(HALF_SECOND));
 }
@@ -185,11 +189,13 @@ fn one_host_loses_packets() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_host_loses_outgoing_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::Out));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_host_loses_incoming_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::In));
 }
@@ -200,11 +206,13 @@ fn one_host_loses_large_frames() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_loses_packets() {
     is_masked(Target::Link, GrayFault::Lossy(Direction::Both));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_loses_large_frames() {
     is_masked(Target::Link, GrayFault::DropsLargeFrames(Direction::Both));
 }
@@ -215,16 +223,19 @@ fn one_link_is_cut() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_is_cut_outwards() {
     is_masked(Target::Link, GrayFault::Cut(Direction::Out));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_is_cut_inwards() {
     is_masked(Target::Link, GrayFault::Cut(Direction::In));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn intermittent_slow_syncs() {
     causes_no_flapping(Target::Host, GrayFault::SlowSyncs(2 * SECOND));
 }
@@ -235,6 +246,7 @@ fn intermittent_packet_loss() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn intermittent_cut_of_one_link() {
     causes_no_flapping(Target::Link, GrayFault::Cut(Direction::Both));
 }
@@ -263,6 +275,7 @@ fn all_hosts_are_starved() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_links_lose_packets() {
     fails_no_call(GrayFault::Lossy(Direction::Both), false);
 }
@@ -273,11 +286,13 @@ fn all_data_disks_hang() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_disks_hang_in_reads() {
     is_reported(GrayFault::SlowReads(HANGS));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_links_lose_large_frames() {
     is_reported(GrayFault::DropsLargeFrames(Direction::Both));
 }
