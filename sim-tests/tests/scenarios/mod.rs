@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use polyfs_sim_tests::cluster::{self, Fault, Plan};
+use polyfs_model::marks::Marks;
+use polyfs_sim_tests::cluster::{self, Fault, MARKS, Plan};
 
 use crate::support;
 
@@ -160,12 +161,21 @@ fn a_mount_at_the_end_of_a_cut_link_goes_on() {
     check(&plan, 0..4, "one link cut");
 }
 
+/// A call needs the data disk only if it reads what the other mount wrote a while ago.
 #[test]
 fn status_reports_the_calls_that_wait_for_hanging_data_disks() {
     let plan = Plan {
-        rounds: 2,
+        mounts_outside: 2,
         size_max: 150_000,
         ..Plan::of(Fault::AllDataDisksHang)
     };
-    check(&plan, 0..2, "stuck calls reported");
+    let simulate = |seed, marks: &mut Marks| {
+        let run = cluster::scenario(seed, plan.clone());
+        support::check(&run, &[]);
+        marks.add(&run.marks);
+        Ok(())
+    };
+    support::sweep(0..8, 1).cover(&mut Marks::of(MARKS), simulate, |marks| {
+        support::missing(marks, &["stuck calls reported"])
+    });
 }
