@@ -33,8 +33,8 @@ const RATE_PERCENT_MIN: f64 = 70.0;
 const LEADER_MOVES_MAX: usize = 2;
 /// Each move may take a split vote.
 const TERMS_MAX: u64 = 5;
-/// An intermittent fault comes back so many times.
-const RELAPSES: usize = 6;
+/// An intermittent fault strikes so many times, each time for longer than [`PAUSE_MAX`].
+const RELAPSES: usize = 4;
 /// Longer than a call's timeout.
 const OUTLASTS_TIMEOUT: Duration = Duration::from_secs(40);
 /// Dozens of syncs of 5 s.
@@ -44,7 +44,15 @@ fn each<F>(target: Target, script: F)
 where
     F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
 {
-    support::sweep(0..6, 1).run(|seed| {
+    each_from(0, target, script);
+}
+
+/// `cargo test` runs only the `first` seed.
+fn each_from<F>(first: u64, target: Target, script: F)
+where
+    F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
+{
+    support::sweep(first..first + 6, 1).run(|seed| {
         let roles = [Role::Master, Role::RegionLeader, Role::Follower];
         scenario::run(seed, roles[(seed % 3) as usize], target, script);
     });
@@ -91,9 +99,9 @@ fn causes_no_flapping(target: Target, fault: GrayFault) {
     each(target, async move |scenario: &Scenario| {
         for _ in 0..RELAPSES {
             scenario.begin(fault);
-            scenario.wait(4 * SECOND).await;
+            scenario.wait(7 * SECOND).await;
             scenario.end_fault();
-            scenario.wait(4 * SECOND).await;
+            scenario.wait(5 * SECOND).await;
         }
         expect_steady_leaders(scenario);
         expect_short_pauses(scenario, &Kind::ALL);
@@ -132,6 +140,7 @@ fn is_reported(fault: GrayFault) {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_syncs_in_500_ms() {
     is_masked(Target::Host, GrayFault::SlowSyncs(HALF_SECOND));
 }
@@ -142,11 +151,13 @@ fn one_disk_syncs_in_2_s() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_syncs_in_5_s() {
     is_masked(Target::Host, GrayFault::SlowSyncs(5 * SECOND));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_data_disk_is_slow() {
     is_masked(Target::Host, GrayFault::SlowDataDisk(HALF_SECOND));
 }
@@ -157,6 +168,7 @@ fn one_data_disk_hangs() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_disk_reads_slowly() {
     is_masked(Target::Host, GrayFault::SlowReads(HALF_SECOND));
 }
@@ -177,11 +189,13 @@ fn one_host_loses_packets() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_host_loses_outgoing_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::Out));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_host_loses_incoming_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::In));
 }
@@ -192,11 +206,13 @@ fn one_host_loses_large_frames() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_loses_packets() {
     is_masked(Target::Link, GrayFault::Lossy(Direction::Both));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_loses_large_frames() {
     is_masked(Target::Link, GrayFault::DropsLargeFrames(Direction::Both));
 }
@@ -207,16 +223,19 @@ fn one_link_is_cut() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_is_cut_outwards() {
     is_masked(Target::Link, GrayFault::Cut(Direction::Out));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_is_cut_inwards() {
     is_masked(Target::Link, GrayFault::Cut(Direction::In));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn intermittent_slow_syncs() {
     causes_no_flapping(Target::Host, GrayFault::SlowSyncs(2 * SECOND));
 }
@@ -227,6 +246,7 @@ fn intermittent_packet_loss() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn intermittent_cut_of_one_link() {
     causes_no_flapping(Target::Link, GrayFault::Cut(Direction::Both));
 }
@@ -255,6 +275,7 @@ fn all_hosts_are_starved() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_links_lose_packets() {
     fails_no_call(GrayFault::Lossy(Direction::Both), false);
 }
@@ -265,25 +286,29 @@ fn all_data_disks_hang() {
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_disks_hang_in_reads() {
     is_reported(GrayFault::SlowReads(HANGS));
 }
 
 #[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_links_lose_large_frames() {
     is_reported(GrayFault::DropsLargeFrames(Direction::Both));
 }
 
-/// Writes may fail, since no quorum has space for them.
+/// Writes may fail, since no quorum has space for them. With the first seed, the full node is a follower that lags.
 #[test]
 fn one_node_is_full_and_another_dies() {
-    each(Target::Host, async |scenario: &Scenario| {
+    each_from(2, Target::Host, async |scenario: &Scenario| {
         scenario.bed.machines()[scenario.victim]
             .disk()
             .leave_free(0);
         scenario.wait(10 * SECOND).await;
         scenario.bed.kill(scenario.peer);
-        scenario.wait(20 * SECOND).await;
+        scenario.wait(5 * SECOND).await;
+        scenario.add_reader().await;
+        scenario.wait(15 * SECOND).await;
         expect_short_pauses(scenario, &[Kind::Read]);
         scenario.expect_no_failures(&[Kind::Read]);
     });

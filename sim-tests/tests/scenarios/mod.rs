@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use polyfs_sim_tests::cluster::{self, Fault, Plan};
+use polyfs_model::marks::Marks;
+use polyfs_sim_tests::cluster::{self, Fault, MARKS, Plan};
 
 use crate::support;
 
@@ -148,4 +149,33 @@ fn regions_keep_a_dead_voter_that_no_node_can_replace() {
 fn the_advice_of_the_status_ends_the_wait_for_a_replacement() {
     support::sweep(0..1, 1)
         .run(|seed| support::check(&cluster::replacement::lose_the_fifth_node(seed), &[]));
+}
+
+#[test]
+fn a_mount_at_the_end_of_a_cut_link_goes_on() {
+    let plan = Plan {
+        rounds: 3,
+        mount_inside: Some(1),
+        ..Plan::of(Fault::PairCut)
+    };
+    check(&plan, 0..4, "one link cut");
+}
+
+/// A call needs the data disk only if it reads what the other mount wrote a while ago.
+#[test]
+fn status_reports_the_calls_that_wait_for_hanging_data_disks() {
+    let plan = Plan {
+        mounts_outside: 2,
+        size_max: 150_000,
+        ..Plan::of(Fault::AllDataDisksHang)
+    };
+    let simulate = |seed, marks: &mut Marks| {
+        let run = cluster::scenario(seed, plan.clone());
+        support::check(&run, &[]);
+        marks.add(&run.marks);
+        Ok(())
+    };
+    support::sweep(0..8, 1).cover(&mut Marks::of(MARKS), simulate, |marks| {
+        support::missing(marks, &["stuck calls reported"])
+    });
 }
