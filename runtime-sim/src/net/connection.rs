@@ -6,6 +6,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use polyfs_net::runtime::NetError;
 
+use super::impairment::Impairment;
 use super::topology::MachineId;
 use super::{PEER_TIMEOUT, WINDOW};
 
@@ -51,6 +52,10 @@ pub(super) struct End {
     pub(super) silent_since: Option<u64>,
     /// Since when the other end has taken nothing though this one has a window full for it.
     pub(super) blocked_since: Option<u64>,
+    /// Since when the link has dropped a large frame of this connection, in either direction.
+    pub(super) dropping_since: Option<u64>,
+    /// Until when the frames for this end wait for a retransmission.
+    pub(super) retransmits_until: u64,
     pub(super) inbox: VecDeque<Segment>,
     pub(super) inbox_bytes: usize,
     last_arrival: u64,
@@ -95,6 +100,8 @@ impl End {
             breaks: None,
             silent_since: None,
             blocked_since: None,
+            dropping_since: None,
+            retransmits_until: 0,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             last_arrival: 0,
@@ -117,6 +124,12 @@ impl End {
         self.inbox
             .iter()
             .any(|segment| matches!(segment.content, Content::End))
+    }
+
+    /// Whether it waits for a frame that this link drops.
+    pub(super) fn awaits_dropped(&self, link: Impairment) -> bool {
+        let mut held = self.inbox.iter().filter(|it| it.arrives.is_none());
+        held.any(|it| matches!(&it.content, Content::Bytes(bytes) if link.drops(bytes.len())))
     }
 
     /// Breaks this end at a time, unless it breaks earlier anyway.
@@ -185,7 +198,7 @@ impl End {
 
     /// Turns a silence that has lasted too long into a break.
     pub(super) fn notice_silence(&mut self, now: u64) {
-        for since in [self.silent_since, self.blocked_since]
+        for since in [self.silent_since, self.blocked_since, self.dropping_since]
             .into_iter()
             .flatten()
         {
@@ -198,7 +211,7 @@ impl End {
 
     /// When this end must look again though nothing happens.
     fn deadline(&self) -> Option<u64> {
-        let since = [self.silent_since, self.blocked_since];
+        let since = [self.silent_since, self.blocked_since, self.dropping_since];
         let silence = since.into_iter().flatten().min();
         let silence = silence.map(|since| since + timeout_nanos());
         let breaks = self.breaks.as_ref().map(|(at, _)| *at);

@@ -12,10 +12,11 @@ use polyfs_collections::SortedMap;
 use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
-use super::LinkSettings;
 use super::bandwidth::Bandwidth;
-use super::connection::{ConnectionId, Content, End, Received, Room, Side, reset};
+use super::connection::{ConnectionId, Content, End, Received, Room, Side, reset, silence};
+use super::impairment::Impairment;
 use super::topology::{MachineId, Topology};
+use super::{LinkSettings, PEER_TIMEOUT};
 use crate::{chance, context};
 
 /// A dead connection is found out by a probe or a repetition within this.
@@ -188,6 +189,10 @@ impl Wiring<'_> {
         self.0.set_link(from, to, settings);
     }
 
+    pub(crate) fn impairment(&mut self, from: MachineId, to: MachineId) -> &mut Impairment {
+        self.0.impairment_mut(from, to)
+    }
+
     pub(crate) fn set_ip(&mut self, id: MachineId, ip: IpAddr) {
         assert!(
             self.0
@@ -264,9 +269,11 @@ impl State {
             .topology
             .is_open(from, to)
             .then(|| sent + nanos(self.travel(from, to)));
+        let link = self.topology.impairment(from, to);
         let ends = self.connections.get_mut(&id).expect("found above");
-        let (_, peer) = two(ends, side);
+        let (end, peer) = two(ends, side);
         if peer.is_held() {
+            let arrives = arrives.and_then(|at| impair(link, [end, peer], bytes, at));
             peer.put(arrives, content);
         }
     }
@@ -359,8 +366,8 @@ impl State {
 
     /// A round trip's worth of delay for a dial, or `None` when no answer would come.
     pub(super) fn handshake(&self, from: MachineId, to: MachineId) -> Option<Duration> {
-        self.topology
-            .is_round_trip(from, to)
+        let loses = |from, to| self.topology.impairment(from, to).loses_packet();
+        (self.topology.is_round_trip(from, to) && !loses(from, to) && !loses(to, from))
             .then(|| self.travel(from, to) + self.travel(to, from))
     }
 
@@ -487,6 +494,29 @@ fn damaged(frame: &Bytes) -> Bytes {
     bytes.freeze()
 }
 
+/// When a frame that is due at `at` arrives over an impaired link; `None` while the link drops it.
+fn impair(link: Impairment, [end, peer]: [&mut End; 2], bytes: usize, at: u64) -> Option<u64> {
+    let now = context::true_now();
+    if link.drops(bytes) {
+        for end in [end, peer] {
+            end.dropping_since.get_or_insert(now);
+            end.wake();
+        }
+        return None;
+    }
+    let start = at.max(peer.retransmits_until);
+    let Some(delay) = link.retransmissions(bytes, start > at) else {
+        end.break_at(start + nanos(PEER_TIMEOUT), silence());
+        peer.break_at(start + nanos(PEER_TIMEOUT), reset());
+        peer.retransmits_until = start + nanos(PEER_TIMEOUT + PROBE_MAX);
+        return Some(peer.retransmits_until);
+    };
+    if !delay.is_zero() {
+        peer.retransmits_until = start + nanos(delay);
+    }
+    Some(start + nanos(delay))
+}
+
 /// One end takes note of who reaches whom now.
 fn feel(topology: &Topology, end: &mut End, peer: &End, now: u64) {
     if !end.is_held() {
@@ -502,7 +532,13 @@ fn feel(topology: &Topology, end: &mut End, peer: &End, now: u64) {
     } else {
         end.silent_since.get_or_insert(now);
     }
-    if topology.is_open(peer.machine, end.machine) {
+    let is_blocked = end.awaits_dropped(topology.impairment(peer.machine, end.machine));
+    if is_blocked || peer.awaits_dropped(topology.impairment(end.machine, peer.machine)) {
+        end.dropping_since.get_or_insert(now);
+    } else {
+        end.dropping_since = None;
+    }
+    if topology.is_open(peer.machine, end.machine) && !is_blocked {
         let settings = topology.settings(peer.machine, end.machine);
         let again = chance::span(&settings.delay) + chance::span(&settings.slow);
         end.release(now + nanos(again));

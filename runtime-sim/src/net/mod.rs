@@ -13,6 +13,8 @@
 //! * A dial to a machine without power, or beyond a cut, ends after [`CONNECT_TIMEOUT`]; to one where nobody listens,
 //!   after a round trip. A paused machine accepts and takes bytes, as its kernel would, and says nothing.
 //! * A link or a machine's uplink with a bandwidth carries one frame after the other; its queue has no bound.
+//! * A lossy direction delays frames by retransmission timeouts. One that drops large frames holds the first such frame
+//!   and all behind it, and the connection breaks after [`PEER_TIMEOUT`].
 //! * A sender that is [`WINDOW`] bytes ahead of its receiver waits; if the receiver takes nothing for [`PEER_TIMEOUT`],
 //!   the connection breaks (Linux counts a closed window as silence, too).
 
@@ -20,6 +22,7 @@ mod bandwidth;
 mod connection;
 mod endpoint;
 mod fabric;
+mod impairment;
 mod topology;
 
 use std::ops::Range;

@@ -7,6 +7,7 @@ use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
 use super::LinkSettings;
+use super::impairment::Impairment;
 
 /// A machine of the simulation, by number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -45,6 +46,7 @@ pub(super) struct Topology {
     rejects: SortedSet<(MachineId, MachineId)>,
     everywhere: LinkSettings,
     links: SortedMap<(MachineId, MachineId), LinkSettings>,
+    impairments: SortedMap<(MachineId, MachineId), Impairment>,
 }
 
 impl Topology {
@@ -127,6 +129,15 @@ impl Topology {
 
     pub(super) fn settings(&self, from: MachineId, to: MachineId) -> &LinkSettings {
         self.links.get(&(from, to)).unwrap_or(&self.everywhere)
+    }
+
+    pub(super) fn impairment(&self, from: MachineId, to: MachineId) -> Impairment {
+        let found = self.impairments.get(&(from, to)).filter(|_| from != to);
+        found.copied().unwrap_or_default()
+    }
+
+    pub(super) fn impairment_mut(&mut self, from: MachineId, to: MachineId) -> &mut Impairment {
+        self.impairments.entry((from, to)).or_default()
     }
 
     pub(super) fn set_everywhere(&mut self, settings: LinkSettings) {

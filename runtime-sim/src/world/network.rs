@@ -94,6 +94,26 @@ impl Network {
         });
     }
 
+    /// Drops `percent` of the packets in one direction, until it is set to 0. Retransmissions delay frames by 200 ms and
+    /// more, with backoff, and a connection that makes no progress for 6 s breaks.
+    ///
+    /// # Panics
+    /// If `percent` exceeds 100.
+    pub fn set_loss(&self, from: &Machine, to: &Machine, percent: u32) {
+        assert!(percent <= 100, "a link cannot lose {percent}%");
+        self.0.rewire("loss", |wiring| {
+            wiring.impairment(from.id(), to.id()).loss_percent = percent;
+        });
+    }
+
+    /// Drops the frames above `bytes` in one direction, as a wrong MTU does, until it is set to `None`. Such a frame
+    /// blocks its connection, which breaks after 6 s. Dials and other connections work.
+    pub fn set_frame_limit(&self, from: &Machine, to: &Machine, bytes: Option<usize>) {
+        self.0.rewire("frame limit", |wiring| {
+            wiring.impairment(from.id(), to.id()).frame_bytes_max = bytes;
+        });
+    }
+
     /// Limits what a machine sends to all others together; `None` removes the limit.
     pub fn set_uplink(&self, machine: &Machine, bytes_per_second: Option<u64>) {
         self.0.set_uplink(machine.id(), bytes_per_second);
