@@ -2,7 +2,7 @@
 //!
 //! Everything that must stay available is a [`Quorum`]: each Raft group, each stripe of sealed blocks, and the waypoints.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
@@ -10,6 +10,7 @@ use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, Sorte
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::{Name, RefusalReason};
+use polyfs_schema::relay::{Endpoint, Routes};
 
 use crate::controller::abridged;
 use crate::controller::domains::host_of;
@@ -53,6 +54,27 @@ pub struct FailureDomain {
     pub may_fail: bool,
 }
 
+/// Two processes that reach each other only through a relay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RelayedPair {
+    /// One end; of two nodes, that with the lower ID.
+    pub node: NodeId,
+    /// The other end.
+    pub peer: Endpoint,
+    /// The relay in use.
+    pub relay: NodeId,
+    /// The nodes that are directly connected to both ends, including that one.
+    pub relays: BTreeSet<NodeId>,
+}
+
+impl RelayedPair {
+    fn has_end_in(&self, nodes: &[NodeId]) -> bool {
+        let is_end = |it: &NodeId| *it == self.node || self.peer == Endpoint::Node(*it);
+        nodes.iter().any(is_end)
+    }
+}
+
 /// What a cluster depends on at one moment. By default nothing is known, and nothing may stop.
 #[derive(Clone, Debug, Default)]
 pub struct Tolerance {
@@ -62,6 +84,7 @@ pub struct Tolerance {
     /// The address of one waypoint, and the nodes on the hosts of all.
     waypoints: Option<(String, Quorum)>,
     cut_links: Vec<(NodeId, NodeId)>,
+    relayed: Vec<RelayedPair>,
     /// The volumes with one replica, and the running nodes that each depends on.
     unreplicated: Vec<(String, Vec<NodeId>)>,
     is_estimate: bool,
@@ -80,6 +103,7 @@ impl Tolerance {
             quorums,
             waypoints: None,
             cut_links: Vec::new(),
+            relayed: Vec::new(),
             unreplicated: Vec::new(),
             is_estimate,
         }
@@ -88,6 +112,52 @@ impl Tolerance {
     /// Records that two nodes cannot reach each other, so that only one of them counts towards a quorum.
     pub fn cut_link(&mut self, one: NodeId, other: NodeId) {
         self.cut_links.push((one, other));
+    }
+
+    /// Records how each running node is connected to its peers.
+    pub fn set_routes(&mut self, routes: &BTreeMap<NodeId, Routes>) {
+        let mut pairs = SortedMap::new();
+        for (node, report) in routes {
+            for (peer, relay) in &report.relayed {
+                let ends = match peer {
+                    Endpoint::Node(peer) => (*node.min(peer), Endpoint::Node(*node.max(peer))),
+                    Endpoint::Client(_) => (*node, peer.clone()),
+                };
+                pairs.entry(ends).or_insert(*relay);
+            }
+        }
+        let pair = |((node, peer), relay): ((NodeId, Endpoint), NodeId)| {
+            let reaches_both = |report: &Routes| {
+                report.direct.contains(&Endpoint::Node(node)) && report.direct.contains(&peer)
+            };
+            let able = routes.iter().filter(|(_, report)| reaches_both(report));
+            RelayedPair {
+                relays: able.map(|(id, _)| *id).chain([relay]).compact_collect(),
+                node,
+                peer,
+                relay,
+            }
+        };
+        self.relayed = pairs.into_iter().map(pair).collect();
+    }
+
+    /// The pairs that depend on a relay.
+    #[must_use]
+    pub fn relayed(&self) -> &[RelayedPair] {
+        &self.relayed
+    }
+
+    fn check_relays(&self, stopping: &[NodeId]) -> Result<(), RefusalReason> {
+        let is_cut = |pair: &&RelayedPair| {
+            !pair.has_end_in(stopping) && pair.relays.iter().all(|it| stopping.contains(it))
+        };
+        self.relayed.iter().find(is_cut).map_or(Ok(()), |pair| {
+            let node = pair.node;
+            Err(match pair.peer {
+                Endpoint::Node(peer) => RefusalReason::StopsSoleRelay { node, peer },
+                Endpoint::Client(_) => RefusalReason::StopsSoleClientRelay { node },
+            })
+        })
     }
 
     /// Records the nodes that have the only replica of some of a volume's data.
@@ -167,6 +237,7 @@ impl Tolerance {
         } else if !self.keeps_quorums(stopping) {
             Err(RefusalReason::StopLosesQuorum)
         } else {
+            self.check_relays(stopping)?;
             self.check_unreplicated(stopping)?;
             self.check_waypoints(stopping)
         }
@@ -218,7 +289,17 @@ impl Tolerance {
             .map(|it| spare(&self.remaining(it, &[])))
             .min()
             .unwrap_or(0);
-        (self.waypoints.as_ref()).map_or(of_data, |it| of_data.min(spare(&it.1)))
+        // A relay on the machine of an end fails only together with that end.
+        let spare_relays = |pair: &RelayedPair| {
+            let (voters, needed) = (pair.relays.clone(), 1);
+            let relays = Quorum { voters, needed };
+            let mut ends = machines.iter().filter(|it| pair.has_end_in(&it.nodes));
+            ends.all(|it| votes(&relays, &it.nodes) == 0)
+                .then(|| spare(&relays))
+        };
+        let of_waypoints = self.waypoints.as_ref().map(|it| spare(&it.1));
+        let of_relays = self.relayed.iter().filter_map(spare_relays);
+        of_relays.chain(of_waypoints).fold(of_data, usize::min)
     }
 
     /// Each running node.
@@ -265,6 +346,7 @@ impl Tolerance {
         }
         let domain = |(name, nodes): (String, Vec<NodeId>)| FailureDomain {
             may_fail: self.keeps_quorums(&nodes)
+                && self.check_relays(&nodes).is_ok()
                 && self.check_waypoints(&nodes).is_ok()
                 && self.check_unreplicated(&nodes).is_ok(),
             name,
@@ -324,6 +406,30 @@ mod tests {
         let mut tolerance = three_machines();
         tolerance.cut_link(NodeId(2), NodeId(3));
         assert_eq!(may_fail(&tolerance), [false, true, true]);
+    }
+
+    #[test]
+    fn a_relay_must_stay_unless_another_node_reaches_both_ends() {
+        let [n1, n2, n3] = [1, 2, 3].map(NodeId);
+        let client = Endpoint::Client("10.0.0.9".into());
+        let mut routes = BTreeMap::from([n1, n2, n3].map(|id| (id, Routes::default())));
+        let mut tolerance = three_machines();
+        routes.get_mut(&n1).unwrap().relayed = [(client.clone(), n2)].into();
+        tolerance.set_routes(&routes);
+        assert_eq!(may_fail(&tolerance), [true, false, true]);
+        let refusal = RefusalReason::StopsSoleClientRelay { node: n1 };
+        assert_eq!(tolerance.check(&[n2]), Err(refusal));
+
+        routes.get_mut(&n3).unwrap().direct = [client, Endpoint::Node(n1)].into();
+        tolerance.set_routes(&routes);
+        assert_eq!(may_fail(&tolerance), [true; 3]);
+
+        // Both ends report the same pair.
+        routes.get_mut(&n1).unwrap().relayed = [(Endpoint::Node(n2), n3)].into();
+        routes.get_mut(&n2).unwrap().relayed = [(Endpoint::Node(n1), n3)].into();
+        tolerance.set_routes(&routes);
+        assert_eq!(tolerance.relayed().len(), 1);
+        assert_eq!(may_fail(&tolerance), [true, true, false]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub mod quiescence;
 #[cfg(test)]
 mod rng;
 pub mod rollback;
+pub mod route;
 pub mod saturation;
 pub mod uplink;
 pub mod write_gate;

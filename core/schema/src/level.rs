@@ -114,6 +114,8 @@ impl Level {
     pub const TYPED_REASONS: Self = Self(10);
     /// A heartbeat carries its optional parts as extensions.
     pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
+    /// Nodes relay the connections of processes that cannot reach each other.
+    pub const RELAYS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -68,6 +68,7 @@ pub mod raft;
 #[doc(hidden)]
 pub mod records;
 pub mod recovery;
+pub mod relay;
 pub mod request;
 pub mod rollback;
 pub mod schedule;

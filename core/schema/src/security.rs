@@ -162,7 +162,7 @@ pub struct TokenLine {
 }
 
 /// What a peer has proved about itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Principal {
     /// Nothing. A process that accepts plaintext at all gives such a peer full access.
     #[default]

@@ -151,6 +151,13 @@ pub enum Message<R: RaftTypes> {
         /// The addressed session.
         session: SessionId,
     },
+    /// A part of a relayed connection. Sent only if both ends support level 10.
+    Tunnel {
+        /// The tunnel.
+        id: super::relay::TunnelId,
+        /// The message.
+        body: super::relay::TunnelMessage,
+    },
 }
 
 impl<R: RaftTypes> Message<R> {
@@ -287,6 +294,11 @@ pub enum Call<R: RaftTypes> {
     /// A node's heartbeat to the master, with its [optional parts](super::heartbeat_extras). It replaces the other heartbeats
     /// from level 10.
     ExtendedHeartbeat(Heartbeat, super::extensions::Extensions),
+    /// To any node: how it is connected to its peers. Sent only if both ends support level 10.
+    Routes {
+        /// Also list the direct connections.
+        with_direct: bool,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -362,4 +374,6 @@ pub enum Reply<R: RaftTypes> {
     EndedSessions(super::session_ends::SessionSet),
     /// The response to [`Call::Stale`].
     Stale(alloc::boxed::Box<super::stale::StaleReply>),
+    /// The response to [`Call::Routes`].
+    Routes(super::relay::Routes),
 }

@@ -13,8 +13,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
 use polyfs_net::conn::Answerer;
@@ -45,6 +47,8 @@ const RENEW_IDLE: Duration = Duration::from_secs(60);
 const RENEW_SOON: Duration = Duration::from_millis(500);
 /// The pause before a retry when no node knows the master.
 const PAUSE: Duration = Duration::from_millis(50);
+/// A member that has not responded within this time no longer delays the dial of the next.
+const NEXT_ADDRESS: Duration = Duration::from_millis(400);
 /// How long a new mount waits to learn the feature level: several heartbeats.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
@@ -443,21 +447,31 @@ impl<R: Runtime> Access<R> {
 
     /// Dials addresses until one answers and says who the others are. Fails if none does and one rejects the credentials.
     async fn connect_any(&self, addresses: &[String]) -> Result<bool, FindError> {
-        let mut denied = None;
-        for address in addresses {
-            match self.inner.links.introduce(address).await {
-                Ok(node) => {
-                    if self.members_of(node).await.is_some() {
-                        return Ok(true);
-                    }
-                }
-                Err(error) => {
-                    tracing::info!(address, %error, "member is unreachable");
-                    denied = denied.or(FindError::denied(address, &error));
-                }
+        let (mut denied, mut attempts) = (None, FuturesUnordered::new());
+        let mut waiting = addresses.iter();
+        loop {
+            attempts.extend(waiting.next().map(|address| self.connect_to(address)));
+            let ended = match waiting.len() {
+                0 => Some(attempts.next().await),
+                _ => R::Async::timeout(NEXT_ADDRESS, attempts.next()).await.ok(),
+            };
+            match ended {
+                Some(Some(Ok(true))) => return Ok(true),
+                Some(Some(Err(error))) => denied = denied.or(Some(error)),
+                Some(Some(Ok(false))) | None => {}
+                Some(None) => return denied.map_or(Ok(false), Err),
             }
         }
-        denied.map_or(Ok(false), Err)
+    }
+
+    async fn connect_to(&self, address: &str) -> Result<bool, FindError> {
+        match self.inner.links.introduce(address).await {
+            Ok(node) => Ok(self.members_of(node).await.is_some()),
+            Err(error) => {
+                tracing::info!(address, %error, "member is unreachable");
+                FindError::denied(address, &error).map_or(Ok(false), Err)
+            }
+        }
     }
 
     /// Schedules a refresh of the member list within [`RENEW_SOON`].
@@ -514,6 +528,7 @@ impl<R: Runtime> Access<R> {
             if links.stats(node).is_some_and(|link| link.silence.is_zero())
                 && self.inner.usage.lock().as_ref().is_some_and(is_unused)
                 && let Some(conn) = links.to(node)
+                && !conn.carries_tunnels()
             {
                 conn.close();
             }

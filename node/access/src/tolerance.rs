@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use polyfs_collections::CompactCollect as _;
 use polyfs_master::tolerance::{RunningNode, Tolerance};
 use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::RefusalReason;
+use polyfs_schema::relay::Routes;
 use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
 
 use crate::Access;
@@ -99,6 +103,15 @@ pub async fn assess<R: Runtime>(
     for ((one, other), _) in round_trips.iter().filter(|(_, time)| time.is_none()) {
         tolerance.cut_link(*one, *other);
     }
+    // After the pings, which find relays for links that were not in use.
+    let relayed = routes(access, &ids, false, timeout).await;
+    if relayed.values().any(|it| !it.relayed.is_empty()) {
+        let mut all = routes(access, &ids, true, timeout).await;
+        for (node, first) in relayed {
+            all.entry(node).or_insert(first);
+        }
+        tolerance.set_routes(&all);
+    }
     Assessment {
         tolerance,
         responses,
@@ -136,6 +149,32 @@ pub async fn ok_to_stop<R: Runtime>(
         }
         access.runtime().sleep(POLL).await;
     }
+}
+
+/// The routes of those nodes that respond in time and can relay.
+async fn routes<R: Runtime>(
+    access: &Access<R>,
+    nodes: &[NodeId],
+    with_direct: bool,
+    timeout: Duration,
+) -> BTreeMap<NodeId, Routes> {
+    let ask = |node: NodeId| async move {
+        if access.here(node).is_some() {
+            return Some((node, access.links().routes(with_direct, None)));
+        }
+        let conn = access.links().reach(node).await?;
+        let call = (conn.peer_knows(Level::RELAYS)).then_some(Call::Routes { with_direct })?;
+        match conn.call(call, vec![]).await.ok()?.0 {
+            Reply::Routes(routes) => Some((node, routes)),
+            _ => None,
+        }
+    };
+    let (timeout, mut requests) = (access.links().deadline(timeout), Vec::new());
+    for node in nodes {
+        requests.push(access.in_time(timeout, ask(*node)));
+    }
+    let responses = join_all(requests).await.into_iter();
+    responses.flatten().flatten().compact_collect()
 }
 
 /// The ID, address and zone of each.

@@ -1,6 +1,6 @@
 //! One connection, which carries all traffic between two processes.
 //!
-//! Matches responses to requests, runs the tasks that move frames, and detects a peer that has gone silent. Control frames
+//! Matches responses to requests, runs the tasks that move frames, and carries tunnels. Control frames
 //! overtake bulk data. A thread outside the executor writes to an idle socket itself: waking the task would cost more than
 //! the call. Addresses belong to [`crate::links`].
 
@@ -8,6 +8,8 @@ mod fragment;
 mod large_map;
 mod outbox;
 mod stats;
+mod tunnel;
+mod watchdog;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,6 +25,7 @@ use polyfs_schema::batch::{self, BatchedRequest};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::extensions::Extensions;
 use polyfs_schema::handshake::MountInfo;
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{BULK_BYTES_MIN, ROUND_TRIP_MAX, SILENCE_MAX};
 use polyfs_schema::request::Request;
@@ -34,6 +37,8 @@ use self::fragment::frame_bytes;
 pub use self::outbox::Channel;
 use self::outbox::Outbox;
 pub use self::stats::LinkStats;
+pub(crate) use self::tunnel::Tunnel;
+use self::tunnel::Tunnels;
 use crate::commits::carries_commit;
 use crate::notify::Notify;
 use crate::replica::LogId;
@@ -75,6 +80,8 @@ pub(crate) struct Negotiated {
     pub level: Option<Level>,
     /// Measured by the side that dialled.
     pub round_trip: Option<Duration>,
+    /// The node whose tunnel carries the connection.
+    pub relay: Option<NodeId>,
 }
 
 /// The sending side of an open connection.
@@ -89,6 +96,8 @@ struct Out {
     has_rest: bool,
     /// When a frame last arrived, or when the peer began to owe one if that was later.
     silent_since: Instant,
+    /// The same for responses and acknowledgements, which show that frames also get there.
+    unanswered_since: Instant,
     /// The watchdog is checking on the peer.
     is_watched: bool,
     /// Some call is unanswered.
@@ -108,6 +117,10 @@ pub struct Conn {
     mount_info: OnceLock<MountInfo>,
     path: OnceLock<PeerPath>,
     number: u64,
+    relay: Option<NodeId>,
+    began: Instant,
+    tunnels: Tunnels,
+    on_stall: OnceLock<Box<dyn Fn() + Send + Sync>>,
     out: Mutex<Option<Out>>,
     /// What was queued when the connection closed; the sending task still tries to deliver it.
     unsent: Mutex<Option<Outbox>>,
@@ -158,7 +171,11 @@ impl Conn {
         peer: Peer,
         number: u64,
         incoming: Arc<dyn Incoming>,
-        Negotiated { level, round_trip }: Negotiated,
+        Negotiated {
+            level,
+            round_trip,
+            relay,
+        }: Negotiated,
     ) -> Arc<Self> {
         let (now, clock) = (runtime.now().mono, runtime.clone());
         let out = Out {
@@ -169,6 +186,7 @@ impl Conn {
             is_writing: false,
             has_rest: false,
             silent_since: now,
+            unanswered_since: now,
             is_watched: false,
             has_calls: false,
         };
@@ -178,6 +196,10 @@ impl Conn {
             mount_info: OnceLock::new(),
             path: OnceLock::new(),
             number,
+            relay,
+            began: now,
+            tunnels: Tunnels::default(),
+            on_stall: OnceLock::new(),
             out: Mutex::new(Some(out)),
             unsent: Mutex::new(None),
             level,
@@ -226,6 +248,16 @@ impl Conn {
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
+    }
+
+    /// The node that relays the connection; `None` if it is direct.
+    #[must_use]
+    pub fn relay(&self) -> Option<NodeId> {
+        self.relay
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        (self.clock)().since(self.began)
     }
 
     /// Whether frames can still be sent.
@@ -353,6 +385,7 @@ impl Conn {
     /// The peer owes a response from now on.
     fn begin_waiting(&self, out: &mut Out) {
         out.silent_since = (self.clock)();
+        out.unanswered_since = out.silent_since;
         if !std::mem::replace(&mut out.is_watched, true) {
             self.watchdog.notify();
         }
@@ -509,6 +542,7 @@ impl Conn {
         self.watchdog.notify();
         let unanswered = self.calls.lock().take();
         drop(self.streams.lock().take());
+        self.tunnels.close_all();
         self.closing.notify();
         for (_, answer) in unanswered.into_iter().flatten() {
             answer(Reply::Refused(Refused::Stopping), Bytes::new());
@@ -560,40 +594,6 @@ impl Conn {
         self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Pings a quiet peer that owes a response, and closes the connection if it stays silent. TCP cannot detect that
-    /// behind a proxy.
-    async fn watch_peer<R: Runtime>(self: Arc<Self>, runtime: R) {
-        while self.is_open() {
-            self.watchdog.notified().await;
-            // Counted in checks, so that a pause of this process is not blamed on the peer.
-            let mut observed = Duration::ZERO;
-            loop {
-                runtime.rest(CHECK_EVERY).await;
-                let Some(silence) = self.check_peer() else {
-                    break;
-                };
-                observed = silence.min(observed + CHECK_EVERY);
-                if observed >= SILENCE_MAX {
-                    tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
-                    return self.close();
-                }
-            }
-        }
-    }
-
-    /// How long the peer has been silent; `None` if it owes nothing.
-    fn check_peer(&self) -> Option<Duration> {
-        let mut out = self.out.lock();
-        let out = out.as_mut()?;
-        out.is_watched = out.awaits_peer();
-        let silence = (self.clock)().since(out.silent_since);
-        if out.is_watched && silence >= CHECK_EVERY / 2 {
-            out.outbox.ping();
-            self.wake_writer(out);
-        }
-        out.is_watched.then_some(silence)
-    }
-
     async fn receive_frames(
         self: Arc<Self>,
         mut receiver: impl FrameReceiver,
@@ -618,7 +618,7 @@ impl Conn {
             };
             match message {
                 Ok(Some((message, payload))) => self.arrived(message, payload, &*incoming),
-                Ok(None) => self.record_activity(),
+                Ok(None) => self.record_activity(false),
                 Err(error) => {
                     tracing::warn!(%error, "invalid message from a peer; closing the connection");
                     break;
@@ -663,7 +663,10 @@ impl Conn {
             let bytes = out.outbox.acknowledged(now, Instant(arrived));
             let bytes = bytes.ok_or(DecodeError::Invalid("acknowledgement"))?;
             self.count(bytes);
+            out.unanswered_since = now;
+            // The connection that carries a tunnel measures its bytes.
             if bytes > 0
+                && self.relay.is_none()
                 && let Some((path, is_congested)) = self.path.get().zip(out.outbox.is_congested())
             {
                 path.acknowledged(now, bytes, is_congested);
@@ -677,9 +680,12 @@ impl Conn {
     }
 
     /// Records a sign of life.
-    fn record_activity(&self) {
+    fn record_activity(&self, is_response: bool) {
         if let Some(out) = self.out.lock().as_mut() {
             out.silent_since = (self.clock)();
+            if is_response {
+                out.unanswered_since = out.silent_since;
+            }
             out.has_calls &= self
                 .calls
                 .lock()
@@ -704,7 +710,7 @@ impl Conn {
                     .lock()
                     .as_mut()
                     .and_then(|calls| calls.remove(&id));
-                self.record_activity();
+                self.record_activity(true);
                 if let Some(answer) = waiting {
                     let (body, payload) = large_map::unpack(body, payload);
                     answer(body, payload);
@@ -712,7 +718,7 @@ impl Conn {
             }
             // Each request takes the path of a single call, including its authorisation.
             Message::Batch(requests) => {
-                self.record_activity();
+                self.record_activity(false);
                 let Ok(requests) = batch::unpack(requests, payload) else {
                     tracing::warn!("received an invalid request batch; closing the connection");
                     return self.close();
@@ -728,14 +734,14 @@ impl Conn {
                 }
             }
             Message::Appended { stream, result } => {
-                self.record_activity();
+                self.record_activity(true);
                 let streams = self.streams.lock();
                 if let Some(results) = streams.as_ref().and_then(|all| all.get(&stream)) {
                     let _ = results.unbounded_send(result);
                 }
             }
             other => {
-                self.record_activity();
+                self.record_activity(false);
                 self.note_commit(&other, payload.len());
                 incoming.incoming(self, other, payload);
             }

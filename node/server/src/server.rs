@@ -259,6 +259,10 @@ impl<R: Runtime> Server<R> {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }
             Call::Diagnose { probe } => self.reply_later(from, id, self.node.parts.diagnose(probe)),
+            Call::Routes { with_direct } => {
+                let routes = self.node.links().routes(with_direct, Some(from));
+                from.reply(id, Reply::Routes(routes), Bytes::new());
+            }
             Call::Fork { ends, request } => match self.replica(from, &ends) {
                 Ok(replica) => self.reply_later(from, id, async move {
                     Reply::Fork(replica.fork_guard().respond(&replica, request).await)
@@ -460,6 +464,7 @@ impl<R: Runtime> Incoming for Server<R> {
             | Message::Appended { .. }
             | Message::Fragment(_)
             | Message::Batch(_)
+            | Message::Tunnel { .. }
             | Message::Ping
             | Message::Ack { .. } => {
                 unreachable!("the connection handles these messages")

@@ -77,6 +77,8 @@ pub struct Join {
     rng: Rng,
     phase: Phase,
     none_rounds: u32,
+    /// The joins that were tried while a waypoint named a master.
+    join_attempts: usize,
     candidates: u32,
     round: SortedMap<usize, Answer>,
     reached: SortedMap<usize, WaypointId>,
@@ -113,6 +115,7 @@ impl Join {
             rng: Rng::new(seed),
             phase: Phase::Pausing,
             none_rounds: 0,
+            join_attempts: 0,
             candidates: 0,
             round: SortedMap::new(),
             reached: SortedMap::new(),
@@ -430,10 +433,15 @@ impl Join {
         self.candidates = self.candidates.min(reply.candidates);
         match &reply.answer {
             Answer::Master {
-                cluster, address, ..
+                cluster,
+                address,
+                others,
             } => {
-                let (cluster, address) = (*cluster, address.clone());
-                self.join_via(now, 0, address, cluster);
+                // The master may be reachable only through another member.
+                let turn = self.join_attempts % (others.len() + 1);
+                let address = turn.checked_sub(1).map_or(address, |index| &others[index]);
+                self.join_attempts += 1;
+                self.join_via(now, 0, address.clone(), *cluster);
             }
             Answer::Members { cluster, addresses } if !addresses.is_empty() => {
                 let count = u64::try_from(addresses.len()).unwrap_or(1);

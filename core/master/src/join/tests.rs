@@ -62,6 +62,33 @@ fn run(
 }
 
 #[test]
+fn a_join_that_fails_at_the_master_is_tried_at_the_other_members() {
+    let mut join = Join::new(config(Record::Fresh), 1, at(0));
+    let mut tried = vec![];
+    for ms in (0..10_000).step_by(50) {
+        join.handle_input(at(ms), Input::Tick);
+        while let Some(output) = join.poll_output() {
+            if let Output::Ask { ask, .. } = output {
+                let reply = Some(Reply {
+                    waypoint: WaypointId(1),
+                    candidates: 1,
+                    answer: Answer::Master {
+                        cluster: ClusterId(1),
+                        address: "a".into(),
+                        others: vec!["b".into(), "c".into()],
+                    },
+                });
+                join.handle_input(at(ms), Input::Answered { ask, reply });
+            } else if let Output::JoinVia { address, .. } = output {
+                tried.push(address);
+                join.handle_input(at(ms), Input::Joined(JoinAnswer::Failed));
+            }
+        }
+    }
+    assert_eq!(tried[..4], ["a", "b", "c", "a"]);
+}
+
+#[test]
 fn a_fresh_node_joins_through_the_reported_master() {
     let mut join = Join::new(config(Record::Fresh), 1, at(0));
     let seen = run(&mut join, 2000, &mut |_| {

@@ -80,6 +80,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::EndedSessions { .. }
         | Call::Scrub { .. }
         | Call::Diagnose { .. }
+        | Call::Routes { .. }
         | Call::Fork { .. }
         | Call::Payloads { .. }
         | Call::CheckPosition(_)

@@ -12,6 +12,7 @@ use polyfs_schema::limits::{
     BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX, SHORT_BYTES_MAX,
 };
 use polyfs_schema::planted;
+use polyfs_schema::relay::TunnelMessage;
 use polyfs_schema::time::Instant;
 
 use super::fragment::{Fragmenter, frame_bytes};
@@ -21,6 +22,10 @@ use crate::wire::{Call, Message, Refused};
 
 /// After so many fragments for commits, one of another channel leaves.
 const URGENT_TURNS_MAX: u32 = 7;
+/// Marks the streams that are tunnels. Those of appends count from 1.
+const TUNNEL_STREAM: u64 = 1 << 63;
+/// One tunnel may queue this much, and all together twice that, so that they leave room for this process's own frames.
+const TUNNEL_BYTES_MAX: usize = SEND_QUEUE_BYTES_MAX / 4;
 
 /// A sequence of bulk frames that stay in order, except that short requests and responses overtake long ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +36,7 @@ pub enum Channel {
     Replies,
     /// The pieces of Raft snapshots.
     Snapshots,
-    /// One stream of appends.
+    /// One stream of appends, or one tunnel.
     Stream(u64),
 }
 
@@ -42,6 +47,8 @@ struct Queue {
     is_short: bool,
     /// The number of leading frames that a commit waits for.
     urgent: usize,
+    /// The size of its frames.
+    bytes: usize,
     frames: VecDeque<Fragmenter>,
 }
 
@@ -118,10 +125,16 @@ impl Outbox {
             return self.control_bytes;
         }
         let queues = self.bulk.iter().filter(|queue| queue.channel == channel);
-        queues
-            .flat_map(|queue| &queue.frames)
-            .map(Fragmenter::bytes)
-            .sum()
+        queues.map(|queue| queue.bytes).sum()
+    }
+
+    /// Whether a tunnel that would grow by `bytes` must be closed instead.
+    fn overflows_tunnel(&self, channel: Channel, bytes: usize) -> bool {
+        let is_tunnel = |it: Channel| matches!(it, Channel::Stream(id) if id >= TUNNEL_STREAM);
+        let tunnels = self.bulk.iter().filter(|queue| is_tunnel(queue.channel));
+        is_tunnel(channel)
+            && (self.queued_in(channel) + bytes > TUNNEL_BYTES_MAX
+                || tunnels.map(|queue| queue.bytes).sum::<usize>() + bytes > TUNNEL_BYTES_MAX * 2)
     }
 
     fn position(&self, channel: Channel) -> Option<usize> {
@@ -141,6 +154,13 @@ impl Outbox {
                 let is_large = frame_bytes(frame) >= BULK_BYTES_MIN;
                 (is_large || self.position(channel).is_some()).then_some(channel)
             }
+            Message::Tunnel { id, .. } => {
+                let channel = Channel::Stream(id.0 | TUNNEL_STREAM);
+                // A flood of small frames must not delay this process's control frames either.
+                let is_large =
+                    frame_bytes(frame) >= BULK_BYTES_MIN || self.control_bytes >= SHORT_BYTES_MAX;
+                (is_large || self.position(channel).is_some()).then_some(channel)
+            }
             Message::Call {
                 body: Call::Raft { body, .. },
                 ..
@@ -156,11 +176,18 @@ impl Outbox {
     /// Queues the frame of `message`.
     pub(super) fn push(&mut self, message: &Message, frame: Frame) -> Result<(), Refused> {
         let (bytes, channel) = (frame_bytes(&frame), self.channel_of(message, &frame));
+        let overflows = channel.is_some_and(|it| self.overflows_tunnel(it, bytes));
+        let ends_stream = match message {
+            Message::Tunnel { body, .. } => {
+                *body == TunnelMessage::Close && frame.payload.is_empty()
+            }
+            other => matches!(other, Message::AppendEnd { .. }),
+        };
         let queued = match channel {
             Some(_) => &mut self.bulk_bytes,
             None => &mut self.control_bytes,
         };
-        if *queued + bytes > SEND_QUEUE_BYTES_MAX && !matches!(message, Message::AppendEnd { .. }) {
+        if (overflows || *queued + bytes > SEND_QUEUE_BYTES_MAX) && !ends_stream {
             return Err(Refused::Overloaded);
         }
         *queued += bytes;
@@ -180,10 +207,12 @@ impl Outbox {
                 channel,
                 is_short,
                 urgent: 0,
+                bytes: 0,
                 frames: VecDeque::new(),
             });
         }
         let queue = &mut self.bulk[at];
+        queue.bytes += bytes;
         queue
             .frames
             .push_back(Fragmenter::new(self.next_frame, frame));
@@ -204,7 +233,9 @@ impl Outbox {
         if let Some(at) = self.position(channel) {
             self.bulk[at].urgent = 0;
             let dropped = self.bulk[at].frames.drain(1..);
-            self.bulk_bytes -= dropped.map(|frame| frame.bytes()).sum::<usize>();
+            let bytes: usize = dropped.map(|frame| frame.bytes()).sum();
+            self.bulk[at].bytes -= bytes;
+            self.bulk_bytes -= bytes;
         }
     }
 
@@ -232,6 +263,7 @@ impl Outbox {
         self.window.sent(now, bytes);
         if let Some(sent) = frames.pop_front_if(|frame| frame.is_done()) {
             self.bulk_bytes -= sent.bytes();
+            queue.bytes -= sent.bytes();
             queue.urgent = queue.urgent.saturating_sub(1);
         }
         if !queue.frames.is_empty() {
@@ -346,6 +378,27 @@ mod tests {
         append(&mut outbox, 2, 100).unwrap();
         outbox.cancel(Channel::Stream(1));
         assert_eq!(deliver(&mut outbox), [100, MIB]);
+    }
+
+    #[test]
+    fn tunnels_keep_their_order_and_leave_room_for_other_frames() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut relay = |id, bytes| {
+            let message = Message::Tunnel {
+                id: polyfs_schema::relay::TunnelId(id),
+                body: TunnelMessage::Frame { header_bytes: 0 },
+            };
+            let frame = message.frame(vec![vec![7; bytes].into()]);
+            outbox.push(&message, frame).is_ok()
+        };
+        let accepted = [1, 2, 3].map(|id| (0..64).take_while(|_| relay(id, MIB)).count());
+        assert_eq!(accepted, [15, 15, 1]);
+        assert!(relay(1, 1));
+        append(&mut outbox, 1, 4 * MIB).unwrap();
+        append(&mut outbox, 2, 2).unwrap();
+        let sizes = deliver(&mut outbox);
+        assert_eq!((sizes[0], sizes.len()), (2, 34));
+        assert!(sizes.iter().position(|it| *it == 1) > Some(15));
     }
 
     #[test]

@@ -1,0 +1,65 @@
+//! Detects a peer that has gone silent, and a path that has stopped carrying frames.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_replication::route::STALL;
+use polyfs_schema::limits::{ROUND_TRIP_MAX, SILENCE_MAX};
+
+use super::{CHECK_EVERY, Conn};
+use crate::runtime::Runtime;
+
+impl Conn {
+    /// Whether the peer owes a response, and has not even acknowledged a ping for [`STALL`].
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.out.lock().as_ref().is_some_and(|out| {
+            let limit = STALL + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
+            out.awaits_peer() && (self.clock)().since(out.unanswered_since) >= limit
+        })
+    }
+
+    /// Sets the function that is called at each check while the connection is stalled.
+    pub(crate) fn on_stall(&self, report: Box<dyn Fn() + Send + Sync>) {
+        self.on_stall.get_or_init(|| report);
+    }
+
+    /// Pings a quiet peer that owes a response, and closes the connection if it stays silent. TCP cannot detect that
+    /// behind a proxy.
+    pub(super) async fn watch_peer<R: Runtime>(self: Arc<Self>, runtime: R) {
+        while self.is_open() {
+            self.watchdog.notified().await;
+            // Counted in checks, so that a pause of this process is not blamed on the peer.
+            let mut observed = Duration::ZERO;
+            loop {
+                runtime.rest(CHECK_EVERY).await;
+                let Some(silence) = self.check_peer() else {
+                    break;
+                };
+                observed = silence.min(observed + CHECK_EVERY);
+                if observed >= SILENCE_MAX {
+                    tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
+                    return self.close();
+                }
+                if let Some(report) = self.on_stall.get().filter(|_| self.is_stalled()) {
+                    report();
+                }
+            }
+        }
+    }
+
+    /// How long the peer has been silent; `None` if it owes nothing.
+    fn check_peer(&self) -> Option<Duration> {
+        let mut out = self.out.lock();
+        let out = out.as_mut()?;
+        out.is_watched = out.awaits_peer();
+        let now = (self.clock)();
+        let silence = now.since(out.silent_since);
+        // Frames may keep arriving while none gets through in the other direction.
+        let is_unanswered = now.since(out.unanswered_since) >= CHECK_EVERY * 3 / 2;
+        if out.is_watched && (silence >= CHECK_EVERY / 2 || is_unanswered) {
+            out.outbox.ping();
+            self.wake_writer(out);
+        }
+        out.is_watched.then_some(silence)
+    }
+}
