@@ -1,5 +1,6 @@
 //! `polyfs status`: a cluster's health, as text or JSON. The exit code is 1 if the cluster is unavailable.
 
+pub(crate) mod relays;
 pub(crate) mod report;
 
 use std::io::IsTerminal as _;
@@ -200,6 +201,8 @@ impl Observation {
             .map(|it| (it.to_string(), LimitWarning::CODE));
         let machines = tolerance::shared_machines(&self.tolerance).into_iter();
         let machines = machines.map(|it| (it, "quorum_on_one_machine"));
+        let relayed = relays::warnings(&self.tolerance).into_iter();
+        let machines = machines.chain(relayed.map(|it| (it, relays::CODE)));
         let recreated = self.recreated();
         let names = recreated.iter().map(|it| (it.to_string(), Recreated::CODE));
         let volumes = limits.chain(names);
@@ -221,6 +224,7 @@ impl Observation {
             moves: status.map_or_else(Vec::new, |it| it.moves.iter().map(MoveRow::new).collect()),
             regions,
             tolerance: ToleranceReport::new(&self.tolerance),
+            relayed: relays::rows(&self.tolerance),
             erasure: self.blocks.summary(),
             security: self.security.summary(),
             warnings,
@@ -332,7 +336,8 @@ fn nodes_text(
 
 fn tolerance_text(tolerance: &Tolerance) -> String {
     let mut text = format!("\n{}", escaped(&tolerance::summary(tolerance)));
-    for warning in tolerance::shared_machines(tolerance) {
+    let machines = tolerance::shared_machines(tolerance);
+    for warning in machines.into_iter().chain(relays::warnings(tolerance)) {
         text += &format!("\nwarning: {}", escaped(&warning));
     }
     text

@@ -110,7 +110,10 @@ impl Facts {
             security_warnings: observed.security.warnings(),
             hosts: observed.hosts,
             nodes,
-            links: Links(assessment.round_trips),
+            links: Links {
+                round_trips: assessment.round_trips,
+                routes: access.links().routes(false, None),
+            },
             tolerance: observed.tolerance,
         }
     }

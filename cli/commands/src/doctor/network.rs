@@ -5,6 +5,7 @@ use std::time::Duration;
 use polyfs_access::tolerance::RoundTrips;
 use polyfs_net::waypoint;
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::relay::Routes;
 use serde_json::{Value, json};
 
 use super::facts::Facts;
@@ -16,7 +17,11 @@ use crate::advice::Remedy;
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
-pub(super) struct Links(pub(super) RoundTrips);
+pub(super) struct Links {
+    pub(super) round_trips: RoundTrips,
+    /// Those of this process.
+    pub(super) routes: Routes,
+}
 
 impl Links {
     pub(super) fn check(&self, facts: &Facts) -> Vec<Finding> {
@@ -25,7 +30,7 @@ impl Links {
         for node in running() {
             let (mut broken, mut slow, mut worst) = (Vec::new(), Vec::new(), Duration::ZERO);
             for peer in running().filter(|it| it.id < node.id) {
-                match self.0.get(&(peer.id, node.id)) {
+                match self.round_trips.get(&(peer.id, node.id)) {
                     None => unmeasured += 1,
                     Some(None) => broken.push(peer.id),
                     Some(Some(time)) => {
@@ -47,7 +52,7 @@ impl Links {
                 ));
             }
         }
-        if let Some(worst) = self.0.values().flatten().max() {
+        if let Some(worst) = self.round_trips.values().flatten().max() {
             Check::RoundTrip.conclude(&mut found, &format!("at most {worst:.1?} between nodes"));
         }
         if unmeasured > 0 {
@@ -57,11 +62,20 @@ impl Links {
         } else if found.is_empty() {
             found.push(Check::RoundTrip.skipped("needs two running nodes"));
         }
+        let own = self.routes.relayed.iter().map(|(node, relay)| {
+            format!("this machine has no working direct link to {node}; {relay} relays its traffic")
+        });
+        for warning in own.chain(crate::status::relays::warnings(&facts.tolerance)) {
+            found.push(Problem::LinkRelayed.warning(
+                warning,
+                ("Unless that is intended, correct the firewall, routes, host names or MTU between them. To list all such links:", "polyfs status --json"),
+            ));
+        }
         found
     }
 
     pub(super) fn to_json(&self) -> Vec<Value> {
-        let links = self.0.iter().map(|((a, b), time)| {
+        let links = self.round_trips.iter().map(|((a, b), time)| {
             let seconds = time.map(|it| it.as_secs_f64());
             json!({ "nodes": [a.0, b.0], "round_trip_seconds": seconds })
         });

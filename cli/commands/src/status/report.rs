@@ -9,6 +9,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::placement::Tags;
 use serde::{Serialize, Serializer};
 
+use super::relays::RelayedRow;
 use crate::backup_status::BackupRow;
 use crate::erasure::ErasureSummary;
 use crate::hosts::HostProblemRow;
@@ -38,6 +39,8 @@ pub(crate) struct StatusReport {
     pub(super) moves: Vec<MoveRow>,
     pub(super) regions: RegionCounts,
     pub(super) tolerance: ToleranceReport,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) relayed: Vec<RelayedRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) erasure: Option<ErasureSummary>,
     pub(crate) security: SecuritySummary,
