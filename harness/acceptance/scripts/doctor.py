@@ -170,6 +170,7 @@ def cluster() -> None:
     resolve(2, h1="127.0.0.2", h3="127.0.0.9")
     resolve(3, h2="127.0.0.9")
     node(3, "")
+    # n1 is too old to relay.
     broken = "error reachability n2 cannot reach n3"
     report = until(lambda it: has(it, broken))
     assert not report["tolerance"]["nodes"][0]["may_fail"]

@@ -8,6 +8,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use polyfs_net::frame::{self, Decoder};
 use polyfs_net::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
+use polyfs_net::wire::Message;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::relay::TunnelMessage;
 use polyfs_schema::security::Principal;
 
 use super::CONNECT_TIMEOUT;
@@ -245,14 +248,30 @@ impl SimSender {
     }
 }
 
+/// Turns the request for a tunnel into one for a node that does not exist, and its acceptance into a refusal.
+fn refuse_tunnel(frame: &mut Frame) {
+    if let Ok((Message::Tunnel { id, body }, _)) = Message::of(frame.clone()) {
+        let body = match body {
+            TunnelMessage::Open { .. } => TunnelMessage::Open { to: NodeId(0) },
+            TunnelMessage::Opened { .. } => TunnelMessage::Close,
+            _ => return,
+        };
+        *frame = Message::Tunnel { id, body }.frame(vec![]);
+    }
+}
+
 impl FrameSender for SimSender {
-    async fn send(&mut self, frames: Vec<Frame>) -> Result<(), NetError> {
+    async fn send(&mut self, mut frames: Vec<Frame>) -> Result<(), NetError> {
         if self.broken {
             return Err(NetError::Failed(
                 "an earlier frame was sent only in part".into(),
             ));
         }
-        self.half.at.check_alive()?;
+        let at = &self.half.at;
+        at.check_alive()?;
+        if !at.fabric.lock().topology.host(at.machine).relays {
+            frames.iter_mut().for_each(refuse_tunnel);
+        }
         let frames = frames
             .iter()
             .map(frame::encode)

@@ -114,6 +114,10 @@ impl Fabric {
         self.lock().topology.host_mut(id).principal = principal;
     }
 
+    pub(crate) fn set_relaying(&self, id: MachineId, relays: bool) {
+        self.lock().topology.host_mut(id).relays = relays;
+    }
+
     pub(crate) fn set_machine_id(&self, id: MachineId, machine_id: u128) {
         self.lock().topology.host_mut(id).machine_id = Some(machine_id);
     }

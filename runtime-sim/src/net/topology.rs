@@ -34,6 +34,8 @@ pub(super) struct Host {
     pub(super) machine_id: Option<u128>,
     /// Sends to it and from it block.
     pub(super) frozen: bool,
+    /// It takes part in tunnels.
+    pub(super) relays: bool,
     next_port: u16,
 }
 
@@ -59,6 +61,7 @@ impl Topology {
             principal: Principal::default(),
             machine_id: None,
             frozen: false,
+            relays: true,
             next_port: 40_000,
         };
         assert!(

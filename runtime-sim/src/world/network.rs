@@ -49,6 +49,18 @@ impl Network {
         });
     }
 
+    /// Makes dials in one direction fail at once until they are healed, as towards a machine behind NAT.
+    pub fn reject_dials(&self, from: &Machine, to: &Machine) {
+        self.0
+            .rewire("reject", |wiring| wiring.reject(from.id(), to.id()));
+    }
+
+    /// With `false`, no tunnel from, to or through a machine opens. Its broken links then separate it from those peers,
+    /// as in a cluster that cannot relay yet.
+    pub fn set_relaying(&self, machine: &Machine, relays: bool) {
+        self.0.set_relaying(machine.id(), relays);
+    }
+
     /// Blocks every send to and from a machine until [`Network::thaw`]. Its connections stay open and dials succeed,
     /// so its peers see a paused process, but its tasks keep running.
     pub fn freeze(&self, machine: &Machine) {

@@ -123,6 +123,7 @@ fn inject(cluster: &Cluster, failure: Failure, leader: usize, forwarder: usize) 
         }
         Failure::PowerCut => cluster.power_off(forwarder),
         Failure::Partition => {
+            network.set_relaying(&nodes[forwarder], false);
             for other in (0..NODES).filter(|it| ![leader, forwarder].contains(it)) {
                 network.partition(&[&nodes[forwarder]], &[&nodes[other]]);
             }

@@ -327,6 +327,7 @@ async fn lose_holders(workload: &mut Workload) {
     let (_, master) = replicas(&cluster, |group, _| Ok(group == GroupId::MASTER));
     let others = (0..layout.shards.len()).filter(|it| ![meta, data, master].contains(&Some(*it)));
     let network = cluster.world().network();
+    network.set_relaying(&mount.machine, false);
     for node in others.take(3) {
         network.partition(&[&mount.machine], &[&cluster.bed.machines()[node]]);
     }

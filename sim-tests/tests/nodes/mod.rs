@@ -38,6 +38,7 @@ mod pool_life;
 mod reads;
 mod recovery;
 mod refusals;
+mod relays;
 mod replica_reads;
 mod resumption;
 mod rmdir;

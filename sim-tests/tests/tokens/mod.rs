@@ -10,6 +10,11 @@ fn nodes_confine_a_token_to_its_rights() {
 }
 
 #[test]
+fn a_relayed_token_gains_no_rights_and_can_be_revoked() {
+    support::sweep(0..4, 1).run(tokens::check_relayed_isolation);
+}
+
+#[test]
 fn a_follower_without_the_master_serves_no_token() {
     support::sweep(0..2, 1).run(|seed| tokens::check_cut_off_follower(seed, false));
 }

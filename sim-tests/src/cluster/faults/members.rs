@@ -122,10 +122,12 @@ impl Cluster {
         let others: Vec<_> = others.map(|other| &nodes[other]).collect();
         nodes.iter().for_each(|node| self.disturb(node));
         self.world.network().partition(&[&nodes[number]], &others);
+        self.world.network().set_relaying(&nodes[number], false);
         if master != Some(number) && self.provoke_split().await {
             self.a_while(4_000, 6_000).await;
             self.shared.seen.mark("split while a node lagged");
         }
+        self.world.network().set_relaying(&nodes[number], true);
         for other in others {
             self.world.network().heal_between(&nodes[number], other);
         }

@@ -84,6 +84,7 @@ pub fn check_cut_off_follower(seed: u64, revokes: bool) {
         is_served().await;
         world.sleep(Duration::from_secs(1)).await;
         assert!(is_served().await, "the follower serves no read at all");
+        world.network().set_relaying(&machines[number], false);
         for (other, machine) in machines.iter().enumerate() {
             if other == master || revokes && other != number {
                 world.network().break_between(machine, &machines[number]);

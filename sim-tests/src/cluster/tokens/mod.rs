@@ -161,9 +161,28 @@ pub fn scenario(seed: u64, plan: Plan) -> Run {
 /// # Panics
 /// When a node grants a token more than its rights, or a volume has changed.
 pub fn check_isolation(seed: u64) {
+    check_isolation_of(seed, false);
+}
+
+/// As [`check_isolation`], from a machine that reaches only one node directly.
+///
+/// # Panics
+/// As [`check_isolation`].
+pub fn check_relayed_isolation(seed: u64) {
+    check_isolation_of(seed, true);
+}
+
+fn check_isolation_of(seed: u64, is_relayed: bool) {
     World::run(seed, async move |world| {
-        let secured = Secured::begin(world, Plan::of(Fault::LeaderCrash));
+        let secured = Secured::begin(world.clone(), Plan::of(Fault::LeaderCrash));
         secured.form().await;
+        if is_relayed {
+            // The first node leads all groups at first.
+            let (_, others) = secured.cluster.machines.nodes.split_last().expect("nodes");
+            for node in others {
+                world.network().reject_between(&secured.console, node);
+            }
+        }
         let before = secured.run_as(Principal::Cluster, |access| async move {
             let created = volume::create(&access, OTHER, &Default::default()).await;
             created.expect("the volume is created");

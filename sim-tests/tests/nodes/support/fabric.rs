@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::Lane;
-use polyfs_runtime_sim::{LinkSettings, Machine, SimRuntime, World};
+use polyfs_runtime_sim::{LinkSettings, Machine, Network, SimRuntime, World};
 
 const LANES: [Lane; 3] = [Lane::Log, Lane::Checkpoint, Lane::Read];
 
@@ -95,13 +95,21 @@ impl Fabric {
         });
     }
 
-    /// Breaks all connections between two machines; with `stay`, dials fail until they are healed.
+    /// Breaks all connections between two machines; with `stay`, dials fail until they are healed, and
+    /// neither uses a relay any more.
     pub(crate) fn cut(&self, a: &str, b: &str, stay: bool) {
         let (a, b) = (self.machine(a), self.machine(b));
         self.world.network().break_between(&a, &b);
         if stay {
             self.world.network().reject_between(&a, &b);
+            self.world.network().set_relaying(&a, false);
+            self.world.network().set_relaying(&b, false);
         }
+    }
+
+    /// The network, for faults that a relay may mask.
+    pub(crate) fn network(&self) -> Network {
+        self.world.network()
     }
 
     /// Delays the links between the hosts named so far, except those on one physical machine.
