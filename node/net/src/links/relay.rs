@@ -81,6 +81,10 @@ impl<R: Runtime> Links<R> {
                 routes.direct.insert(self.endpoint_of(&conn));
             }
         }
+        // A relayed client's direct connection is only being tested.
+        for (peer, _) in &routes.relayed {
+            routes.direct.remove(peer);
+        }
         routes
     }
 
