@@ -379,7 +379,9 @@ fn a_token_neither_vouches_for_others_nor_acts_as_a_node_nor_reaches_strangers()
             sender.send(vec![frame]).await.unwrap();
             loop {
                 let (message, _) = Message::of(receiver.receive().await.unwrap()).unwrap();
-                if let Message::Tunnel { body, .. } = message {
+                if let Message::Tunnel { id: of, body } = message
+                    && of == id
+                {
                     return body;
                 }
             }
