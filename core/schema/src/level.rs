@@ -116,6 +116,8 @@ impl Level {
     pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
     /// Nodes probe each other, and report whether they are slower than their peers.
     pub const FAILURE_DETECTOR: Self = Self(10);
+    /// Nodes relay the connections of processes that cannot reach each other.
+    pub const RELAYS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

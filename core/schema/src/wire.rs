@@ -151,6 +151,13 @@ pub enum Message<R: RaftTypes> {
         /// The addressed session.
         session: SessionId,
     },
+    /// A part of a relayed connection. Sent only if both ends support level 10.
+    Tunnel {
+        /// The tunnel.
+        id: super::relay::TunnelId,
+        /// The message.
+        body: super::relay::TunnelMessage,
+    },
 }
 
 impl<R: RaftTypes> Message<R> {
@@ -290,6 +297,11 @@ pub enum Call<R: RaftTypes> {
     /// Between nodes: measures the connection, and exchanges the figures of their failure detectors. Sent only if both ends
     /// support level 10.
     Probe(super::condition::PeerReport),
+    /// To any node: how it is connected to its peers. Sent only if both ends support level 10.
+    Routes {
+        /// Also list the direct connections.
+        with_direct: bool,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -367,4 +379,6 @@ pub enum Reply<R: RaftTypes> {
     Stale(alloc::boxed::Box<super::stale::StaleReply>),
     /// The response to [`Call::Probe`].
     Probe(super::condition::PeerReport),
+    /// The response to [`Call::Routes`].
+    Routes(super::relay::Routes),
 }
