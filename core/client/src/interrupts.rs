@@ -1,6 +1,8 @@
 //! Signals that end a waiting call.
 //!
-//! A local disk never returns EINTR, so a handled signal ends only a lock wait or a call that is stuck in an outage.
+//! A local disk never returns EINTR, so a handled signal ends only a lock wait. The exception is a request to stop, which
+//! also ends a call that is stuck in an outage.
+//!
 //! `Interrupted` means that the call is safe to repeat. A mutation that may already have taken effect is *abandoned* instead:
 //! its caller gets `Io`, as after a timeout, and it runs on in the background. Later calls on the same inode or directory
 //! wait for it, and so does the release of locks that may have guarded it.

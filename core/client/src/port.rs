@@ -193,9 +193,9 @@ pub enum Output {
 pub enum Signal {
     /// Part of normal operation (SIGCHLD, SIGURG, job control). It ends only a wait for a lock's holder.
     Routine,
-    /// Handled, and possibly a timeout (SIGALRM). In an outage it ends calls that are safe to repeat.
+    /// Handled, and possibly a timeout (SIGALRM). It ends only a blocking lock call, also in an outage.
     Handled,
-    /// The caller cannot be inspected. As `Handled`, but it ends any call, because the caller may have been killed.
+    /// The caller cannot be inspected. As `Handled`: the kernel reports a timer and a kill alike.
     Unknown,
     /// A handled request to stop (SIGINT, SIGTERM). In an outage it ends any call.
     Terminate,

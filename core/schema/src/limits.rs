@@ -98,7 +98,7 @@ pub const LOCKS_AWAITED: Duration = Duration::from_millis(400);
 pub const INTERRUPT_AFTER: Duration = Duration::from_secs(1);
 /// How long an outage lasts before a handled request to terminate ends a call; longer than a usual failover.
 pub const INTERRUPT_OUTAGE_TERMINATE: Duration = Duration::from_secs(3);
-/// How long a call waits in an outage before another handled signal, such as a timer, ends it.
+/// Unused: other handled signals, such as timers, end only lock waits.
 pub const INTERRUPT_OUTAGE_HANDLED: Duration = Duration::from_secs(5);
 
 /// The size of a chunk, the unit into which file content is divided.

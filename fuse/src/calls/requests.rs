@@ -18,10 +18,12 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_schema::volume::Setting;
 
 use crate::calls::activity::Activity;
 use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
+use crate::process::signals::StopSignals;
 use crate::process::{privileges, signals};
 use crate::saved::journal;
 use crate::saved::open_files::{OpenFiles, Verdict};
@@ -68,15 +70,13 @@ impl Waiting {
         }
     }
 
-    fn signal(&self) -> Signal {
-        match (signals::pending(self.tid), self.kind) {
+    fn signal(&self, stops: StopSignals) -> Signal {
+        match (signals::pending(self.tid, stops), self.kind) {
             (Signal::Fatal, _) => Signal::Fatal,
             // No signal can reach it any more.
             (_, Kind::Close) if signals::is_exiting(self.tid) => Signal::Terminate,
-            (Signal::Routine, _) => Signal::Routine,
             // An error in a page fault would raise SIGBUS.
-            (signal, Kind::Read) if signals::is_reading(self.tid) => signal,
-            (Signal::Handled, Kind::Sync) if !signals::is_syncing(self.tid) => Signal::Routine,
+            (Signal::Terminate, Kind::Read) if signals::is_reading(self.tid) => Signal::Terminate,
             (signal, Kind::Write | Kind::Close | Kind::Sync | Kind::Other) if self.interrupted => {
                 signal
             }
@@ -382,7 +382,16 @@ impl Requests {
 
     fn report(&self, waiting: &Waiting) {
         if let Some(call) = waiting.call {
-            self.snapshots.interrupt(call, waiting.signal());
+            self.snapshots
+                .interrupt(call, waiting.signal(self.stop_signals()));
+        }
+    }
+
+    fn stop_signals(&self) -> StopSignals {
+        let is_exclusive = self.client.volume_settings().has(Setting::Exclusive);
+        match is_exclusive && self.client.timeout().is_none() {
+            true => StopSignals::DATABASE,
+            false => StopSignals::ALL,
         }
     }
 

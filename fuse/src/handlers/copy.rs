@@ -14,6 +14,7 @@ use crate::caches::page_cache::Running;
 use crate::calls::requests::Requests;
 use crate::context::Context;
 use crate::process::caller::Caller;
+use crate::process::signals::StopSignals;
 use crate::process::{privileges, signals};
 use crate::protocol::errno::failure;
 
@@ -82,7 +83,7 @@ impl RangeCopy {
                 let is_complete = bytes == 0 || u64::from(copied) == self.len;
                 if is_complete
                     || requests.is_upgrading()
-                    || signals::pending(self.caller.tid) != Signal::Routine
+                    || signals::pending(self.caller.tid, StopSignals::ALL) != Signal::Routine
                 {
                     finish(running, copied, reply);
                 } else {

@@ -5,11 +5,12 @@ use procfs::process::{Status, Syscall};
 
 use crate::process::proc_files::read;
 
-/// Requests to stop a program.
-const TERMINATE: u64 = bit(libc::SIGINT) | bit(libc::SIGTERM) | bit(libc::SIGQUIT);
 /// Signals whose handlers may implement a timeout or a shutdown.
-const HANDLED: u64 =
-    bit(libc::SIGALRM) | bit(libc::SIGHUP) | bit(libc::SIGUSR1) | bit(libc::SIGUSR2);
+const HANDLED: u64 = bit(libc::SIGALRM)
+    | bit(libc::SIGHUP)
+    | bit(libc::SIGINT)
+    | bit(libc::SIGUSR1)
+    | bit(libc::SIGUSR2);
 /// Signals whose default action does not end the process (signal(7)).
 const SURVIVED: u64 = bit(libc::SIGCHLD)
     | bit(libc::SIGURG)
@@ -36,9 +37,19 @@ const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
+/// The signals that ask a program to stop, even if it handles them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StopSignals(u64);
+
+impl StopSignals {
+    /// PostgreSQL sends SIGINT to cancel a query or to request a checkpoint, and panics if that fails an fsync.
+    pub(crate) const DATABASE: Self = Self(bit(libc::SIGTERM) | bit(libc::SIGQUIT));
+    pub(crate) const ALL: Self = Self(Self::DATABASE.0 | bit(libc::SIGINT));
+}
+
 /// The most urgent signal that a thread has pending.
-pub(crate) fn pending(tid: u32) -> Signal {
-    read(tid, "status").map_or(Signal::Unknown, |status| classify(&status))
+pub(crate) fn pending(tid: u32, stops: StopSignals) -> Signal {
+    read(tid, "status").map_or(Signal::Unknown, |status| classify(&status, stops))
 }
 
 /// A thread's status, unless it is outside this PID namespace.
@@ -95,11 +106,11 @@ pub(crate) fn settled_call(tid: u32) -> Option<Syscall> {
     read(tid, "syscall")
 }
 
-fn classify(status: &Status) -> Signal {
+fn classify(status: &Status, stops: StopSignals) -> Signal {
     let pending = (status.sigpnd | status.shdpnd) & !status.sigblk & !status.sigign;
     if pending & !status.sigcgt & !SURVIVED != 0 {
         Signal::Fatal
-    } else if pending & TERMINATE != 0 {
+    } else if pending & stops.0 != 0 {
         Signal::Terminate
     } else if pending & HANDLED != 0 {
         Signal::Handled
@@ -122,6 +133,8 @@ mod tests {
         for (signal, blocked, caught, expected) in [
             (libc::SIGKILL, 0, 0, Signal::Fatal),
             (libc::SIGQUIT, 0, 0, Signal::Fatal),
+            (libc::SIGINT, 0, 0, Signal::Fatal),
+            (libc::SIGTERM, 0, u64::MAX, Signal::Terminate),
             (libc::SIGINT, 0, u64::MAX, Signal::Terminate),
             (libc::SIGINT, u64::MAX, 0, Signal::Routine),
             (libc::SIGALRM, 0, u64::MAX, Signal::Handled),
@@ -132,13 +145,18 @@ mod tests {
             let mut status: Status = read(std::process::id(), "status").unwrap();
             (status.sigpnd, status.shdpnd) = (0, bit(signal));
             (status.sigblk, status.sigign, status.sigcgt) = (blocked, 0, caught);
-            assert_eq!(classify(&status), expected, "signal {signal}");
+            assert_eq!(classify(&status, StopSignals::ALL), expected, "{signal}");
+            let on_database = match (signal, expected) {
+                (libc::SIGINT, Signal::Terminate) => Signal::Handled,
+                _ => expected,
+            };
+            assert_eq!(classify(&status, StopSignals::DATABASE), on_database);
         }
     }
 
     #[test]
     fn a_caller_in_another_pid_namespace_is_unknown() {
-        assert_eq!(pending(0), Signal::Unknown);
+        assert_eq!(pending(0, StopSignals::ALL), Signal::Unknown);
         assert!(!is_exiting(0) && !is_reading(0));
         assert!(!is_exiting(std::process::id()));
     }

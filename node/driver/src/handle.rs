@@ -16,7 +16,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
-use polyfs_schema::volume::VolumeStats;
+use polyfs_schema::volume::{VolumeSettings, VolumeStats};
 
 use crate::Inner;
 use crate::losses::Losses;
@@ -166,6 +166,12 @@ impl ClientHandle {
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
         self.0.inner().lock().client.timeout()
+    }
+
+    /// The volume's settings, as the master last reported them.
+    #[must_use]
+    pub fn volume_settings(&self) -> VolumeSettings {
+        self.0.inner().lock().client.volume_settings()
     }
 
     /// Sets the prefix of the paths in log messages.

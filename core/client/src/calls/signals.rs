@@ -1,9 +1,7 @@
 //! Interrupts or abandons a call whose caller has a signal pending, by the rules in [`crate::interrupts`].
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{
-    INTERRUPT_AFTER, INTERRUPT_OUTAGE_HANDLED, INTERRUPT_OUTAGE_TERMINATE,
-};
+use polyfs_schema::limits::{INTERRUPT_AFTER, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::vfs::Reply;
 
 use super::{completion, dispatch, locking, runner};
@@ -45,7 +43,7 @@ pub(crate) fn interrupt(parts: &mut Parts, id: CallId, signal: Signal) {
             runner::cancel(parts, id);
         }
         // The program carries on after its handler, so it needs the real outcome.
-        Kind::Lock { .. } | Kind::TruncatingOpen | Kind::Mutation if signal == Signal::Handled => {}
+        Kind::Lock { .. } if matches!(signal, Signal::Handled | Signal::Unknown) => {}
         Kind::Lock { .. } => abandon_lock_call(parts, id, &call, FsError::Io),
         Kind::TruncatingOpen | Kind::Mutation => abandon_mutation(parts, id, &call),
     }
@@ -70,15 +68,8 @@ fn is_stuck(parts: &Parts, call: &Pending, signal: Signal) -> bool {
             &parts.env,
             INTERRUPT_OUTAGE_TERMINATE,
         ),
-        Signal::Handled | Signal::Unknown => {
-            waited >= INTERRUPT_OUTAGE_HANDLED
-                && parts.requests.is_in_outage(
-                    &parts.regions,
-                    &parts.session,
-                    &parts.env,
-                    INTERRUPT_OUTAGE_HANDLED,
-                )
-        }
+        // Programs take EINTR from fsync for a failed disk.
+        Signal::Handled | Signal::Unknown => false,
     }
 }
 

@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::INTERRUPT_OUTAGE_HANDLED;
+use polyfs_schema::limits::INTERRUPT_OUTAGE_TERMINATE;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, LockKind, LockRange, OpenFlags, Outcome, RenameMode, Reply};
 
@@ -36,7 +36,7 @@ fn signal(net: &mut Net, id: CallId, signal: Signal) -> Option<Outcome> {
 fn stuck(net: &mut Net, call: Call) -> CallId {
     net.nodes_unreachable = true;
     let id = net.start(0, call);
-    net.pass(INTERRUPT_OUTAGE_HANDLED + SECOND);
+    net.pass(2 * INTERRUPT_OUTAGE_TERMINATE);
     assert_eq!(outcome(net, id), None);
     id
 }
@@ -93,11 +93,54 @@ fn no_signal_fails_a_call_on_a_healthy_cluster() {
 }
 
 #[test]
+fn a_timer_fails_no_file_call_in_an_outage() {
+    for kind in [Signal::Routine, Signal::Handled, Signal::Unknown] {
+        let mut net = Net::new(1, 1);
+        net.clients[0].set_timeout(None);
+        let (ino, handle) = create(&mut net, 0);
+        write(&mut net, 0, (ino, handle), 0, b"unsynced");
+        let fsync = Call::Sync {
+            ino,
+            handle: Some(handle),
+            data_only: true,
+        };
+        let calls = [
+            fsync,
+            lookup(b"f"),
+            make(ROOT, b"d", FileKind::Directory),
+            set(ino, A, 0),
+        ];
+        net.nodes_unreachable = true;
+        net.pass(3 * SECOND);
+        let ids = calls.map(|call| net.start(0, call));
+        for _ in 0..40 {
+            net.pass(SECOND);
+            assert_eq!(
+                ids.map(|id| signal(&mut net, id, kind)),
+                [const { None }; 4]
+            );
+        }
+        recover(&mut net);
+        for id in ids {
+            assert!(matches!(outcome(&net, id), Some(Ok(_))), "{kind:?} {id:?}");
+        }
+    }
+}
+
+#[test]
+fn the_signal_of_an_unknown_caller_ends_a_lock_wait_in_an_outage() {
+    let mut net = Net::new(1, 1);
+    let (ino, _) = create(&mut net, 0);
+    let id = stuck(&mut net, wait_for(ino, LockKind::Exclusive));
+    assert_eq!(signal(&mut net, id, Signal::Unknown), EINTR);
+}
+
+#[test]
 fn an_interrupted_query_stops_sending() {
     let mut net = Net::new(1, 1);
     let id = stuck(&mut net, lookup(b"x"));
     assert_eq!(signal(&mut net, id, Signal::Routine), None);
-    assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
+    assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
     assert!(net.clients[0].parts.requests.is_idle() && net.clients[0].parts.tasks.is_idle());
 }
 
@@ -127,7 +170,7 @@ fn an_interrupted_append_and_fsync_lose_and_repeat_nothing() {
     };
     for call in [&append, &fsync] {
         let id = stuck(&mut net, call.clone());
-        assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
+        assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
     }
     recover(&mut net);
     assert_eq!(net.call(0, append), Ok(Reply::Written(1)));
@@ -266,7 +309,7 @@ fn a_rename_that_waits_for_write_back_is_withdrawn() {
     assert_eq!(net.call(0, lookup(b"g")), Err(FsError::NotFound));
     assert!(net.call(0, lookup(b"f")).is_ok());
     let id = stuck(&mut net, rename.clone());
-    assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
+    assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
     recover(&mut net);
     assert_eq!(net.call(0, rename), DONE);
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 3);

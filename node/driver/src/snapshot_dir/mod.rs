@@ -114,7 +114,7 @@ impl SnapshotDir {
         }
         let started = self.running.lock().get(&id).map(|it| it.0);
         let is_stuck = started.is_some_and(|it| self.mount.now().since(it) >= STUCK_AFTER);
-        if signal == Signal::Fatal || (is_stuck && signal != Signal::Routine) {
+        if signal == Signal::Fatal || (is_stuck && signal == Signal::Terminate) {
             self.finish(id, Err(FsError::Interrupted));
         }
     }

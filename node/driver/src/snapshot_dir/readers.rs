@@ -86,7 +86,7 @@ impl Readers {
 
     /// Whether only root may enter `.snapshots`.
     pub(super) async fn is_restricted(&self) -> Result<bool, FsError> {
-        let known = self.mount.0.inner().lock().client.volume_settings();
+        let known = self.mount.volume_settings();
         if known.shows_snapshots() {
             return Ok(known.has(Setting::RootSnapshotDir));
         }

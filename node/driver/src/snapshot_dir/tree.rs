@@ -57,7 +57,7 @@ impl Tree {
     async fn in_directory(&self, call: Call) -> Outcome {
         match call {
             Call::Lookup { name, .. } if name == b"." => {
-                let settings = self.mount.0.inner().lock().client.volume_settings();
+                let settings = self.mount.volume_settings();
                 if !settings.shows_snapshots() || !self.was_shown.load(Ordering::Relaxed) {
                     self.readers.list(Some("")).await?;
                     self.was_shown.store(true, Ordering::Relaxed);
