@@ -17,7 +17,7 @@ services:
       # - POLYFS_CAPACITY=500GB     # space to offer on each disk
       # - POLYFS_HEADROOM=20GB      # space to leave free on each disk
       # - POLYFS_HTTP=0.0.0.0:7780  # serve the web console and metrics on each host
-      # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage
+      # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage, on every volume
       # - POLYFS_CACHE_SIZE=20GB    # a disk cache for reads on each host
       # - POLYFS_WAYPOINT=w1,w2     # mount an existing cluster, and store nothing here
     networks: [host]

@@ -40,6 +40,15 @@ metadata:
 provisioner: polyfs
 allowVolumeExpansion: true
 ---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: "polyfs-database"
+provisioner: polyfs
+allowVolumeExpansion: true
+parameters:
+  for: "database"
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: polyfs-agent}

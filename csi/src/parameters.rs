@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_supervisor::options::{EXCLUSIVE, FROM, ROOT_KEYS, asks_for_exclusive, check_key};
+use polyfs_supervisor::options::{
+    EXCLUSIVE, FROM, ROOT_KEYS, asks_for_exclusive, check_key, imply_exclusive,
+};
 
 use crate::capability::{Access, Writers, check_filesystem_type};
 use crate::messages::{AccessMode, CapacityRange, CreateVolumeRequest, Mode, VolumeCapability};
@@ -42,13 +44,11 @@ impl Plan {
         if permits_sharing(&options) && request.volume_capabilities.iter().any(is_single_writer) {
             options.remove(EXCLUSIVE);
         }
-        let is_exclusive = match options.get(EXCLUSIVE) {
-            None => needs_exclusive && !has_many_writers,
-            value => asks_for_exclusive(value),
-        };
+        let is_exclusive = imply_exclusive(|key| options.get(key).map(String::as_str))
+            || (needs_exclusive && !has_many_writers && !permits_sharing(&options));
         if is_exclusive && has_many_writers {
             return invalid(
-                "an exclusive volume cannot have writers on many nodes; drop the parameter exclusive, or that access mode",
+                "an exclusive volume cannot have writers on many nodes; use a class without the parameters exclusive and for, or drop that access mode",
             );
         }
         if let Some(source) = &request.volume_content_source {
@@ -171,6 +171,10 @@ mod tests {
         assert_eq!(plan(&[many], &[]), (false, false));
         assert_eq!(plan(&[readers], &[]), (false, false));
         assert!(Plan::new(&request(&[many], &[(EXCLUSIVE, "true")])).is_err());
+        let (preset, shared) = (("for", "database"), (EXCLUSIVE, "false"));
+        assert_eq!(plan(&[once], &[preset]), (true, false));
+        assert_eq!(plan(&[many], &[preset, shared]), (false, false));
+        assert!(Plan::new(&request(&[many], &[preset])).is_err());
     }
 
     #[test]

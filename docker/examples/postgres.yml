@@ -5,8 +5,8 @@
 #
 # Services on the network db_default reach it at postgres:5432.
 #
-# KEEP THE OPTION `exclusive` if you adapt this file. During a partition Swarm starts a second instance while the first is
-# still running, and on a shared volume the two can corrupt the database.
+# KEEP THE OPTION `for: database` if you adapt this file. During a partition Swarm starts a second instance while the first
+# is still running, and on a shared volume the two can corrupt the database.
 version: "3.8"
 
 services:
@@ -29,12 +29,12 @@ services:
 volumes:
   data:
     driver: polyfs
-    driver_opts: {size: 20GB, exclusive: "true", metadata: deferred}
-  # Stays empty, and a new stack can do without it. If `data` already exists, a PolyFS without exclusive volumes would
+    driver_opts: {size: 20GB, for: database, metadata: deferred}
+  # Stays empty, and a new stack can do without it. If `data` already exists, a PolyFS without `for` would
   # ignore its options. It cannot create this volume, so PostgreSQL does not start there unprotected.
   exclusive-check:
     driver: polyfs
-    driver_opts: {exclusive: "true"}
+    driver_opts: {for: database}
 
 secrets:
   postgres-password: {external: true}

@@ -39,6 +39,8 @@ resources:
 # By name. Each takes enabled, default, parameters, mountOptions, reclaimPolicy and volumeBindingMode.
 storageClasses:
   polyfs: {enabled: true, default: false}
+  # Unless it has a value for `enabled`, it takes that of polyfs.
+  polyfs-database: {parameters: {for: database}}
 
 backups:
   enabled: false

@@ -40,7 +40,7 @@ spec:
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
-        storageClassName: polyfs
+        storageClassName: polyfs-database
         # One pod in the cluster can write. ReadWriteOnce would admit a second one on the same node.
         accessModes: [ReadWriteOncePod]
         resources:

@@ -8,8 +8,13 @@ use anyhow::{Result, bail, ensure};
 pub const EXCLUSIVE: &str = "exclusive";
 const SNAPSHOT_DIR: &str = "snapshot-dir";
 const LOCAL: &str = "local";
+/// The option that stands for several others.
+pub const PRESET: &str = "for";
+/// What the preset `database` stands for. Options that are given override these.
+pub const DATABASE: [(&str, &str); 3] =
+    [(EXCLUSIVE, "true"), (LOCAL, "true"), ("timeout", "never")];
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 14] = [
+const OPTIONS: [&str; 16] = [
     "size",
     "files",
     "uid",
@@ -24,6 +29,8 @@ const OPTIONS: [&str; 14] = [
     "replicas",
     "disks",
     LOCAL,
+    "timeout",
+    PRESET,
 ];
 /// The option that names a volume or snapshot to clone.
 pub const FROM: &str = "from";
@@ -36,6 +43,19 @@ pub fn asks_for_exclusive(value: Option<&String>) -> bool {
         let value = value.trim().to_ascii_lowercase();
         !["false", "f", "no", "n", "off", "0"].contains(&value.as_str())
     })
+}
+
+/// Whether the value of [`PRESET`] names the preset `database`.
+pub fn is_database(value: &str) -> bool {
+    value.eq_ignore_ascii_case("database")
+}
+
+/// Whether a volume's options, which `get` looks up, ask for an exclusive volume, by that option or by a preset.
+pub fn imply_exclusive<'a>(get: impl Fn(&str) -> Option<&'a str>) -> bool {
+    match get(EXCLUSIVE) {
+        Some(value) => asks_for_exclusive(Some(&value.into())),
+        None => get(PRESET).is_some_and(is_database),
+    }
 }
 
 /// The arguments of the command that creates or clones a volume.
@@ -154,5 +174,15 @@ mod tests {
         assert_eq!(["", "true", "Yes"].map(asks), [true; 3]);
         assert_eq!(["false", "OFF", "0"].map(asks), [false; 3]);
         assert!(!asks_for_exclusive(None));
+    }
+
+    #[test]
+    fn the_preset_asks_for_an_exclusive_volume_unless_an_option_overrides_it() {
+        let asks = |options: &[(&str, &'static str)]| {
+            imply_exclusive(|key| Some(options.iter().find(|it| it.0 == key)?.1))
+        };
+        assert!(asks(&[(PRESET, "Database")]) && asks(&[(EXCLUSIVE, "")]));
+        assert!(!asks(&[(PRESET, "database"), (EXCLUSIVE, "false")]));
+        assert!(!asks(&[(PRESET, "web")]) && !asks(&[]));
     }
 }

@@ -121,10 +121,12 @@ pub fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsString> {
 }
 
 fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
-    // In a file, `wait` is the duration of `polyfs mount`, and `all` belongs to the listings.
+    // In a file, `wait` and `timeout` are the durations of `polyfs mount`, and `all` belongs to the listings.
     if matches!(
         (command.get_name(), key),
-        ("drain" | "ok-to-stop", "wait") | ("restore", "all")
+        ("drain" | "ok-to-stop", "wait")
+            | ("restore", "all")
+            | ("create" | "clone" | "import" | "set", "timeout")
     ) {
         return None;
     }

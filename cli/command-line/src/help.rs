@@ -49,8 +49,8 @@ polyfs mount /mnt/old --volume db@before-upgrade
 polyfs mount /mnt/shared --volume shared --stale
 polyfs umount /mnt/polyfs
 polyfs volume create uploads --size 10G
-polyfs volume create db --exclusive --uid 999 --gid 999
-polyfs volume create fast --exclusive --disks ssd --local
+polyfs volume create db --for database --uid 999 --gid 999
+polyfs volume create fast --for database --disks ssd
 polyfs volume create scratch --replicas 1
 polyfs volume list
 polyfs volume set uploads --size 20G

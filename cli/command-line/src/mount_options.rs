@@ -12,18 +12,18 @@ const CACHE_BYTES_MIN: u64 = 64 << 20;
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct MountOptions {
     /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
-    /// writes are kept either way.
-    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
-    timeout: Timeout,
+    /// writes are kept either way [default: the volume's timeout, or 30s].
+    #[arg(long, value_name = "DURATION|never", value_parser = parse)]
+    timeout: Option<Timeout>,
     /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
     #[arg(long)]
     sync_on_close: bool,
 }
 
 impl MountOptions {
-    /// `None` waits forever.
-    pub const fn timeout(self) -> Option<Duration> {
-        self.timeout.0
+    /// `None` leaves it to the volume.
+    pub const fn timeout(self) -> Option<Timeout> {
+        self.timeout
     }
 
     /// Whether `close()` waits until the file is durable.
@@ -51,6 +51,7 @@ pub fn cache_size(text: &str) -> Result<u64, String> {
     }
 }
 
+/// A timeout that was typed; `None` waits forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeout(pub Option<Duration>);
 

@@ -30,6 +30,14 @@ impl PolicyFlags {
         *self == Self::default()
     }
 
+    /// These flags, and `--local` unless it was given.
+    pub(crate) fn or_local(&self) -> Self {
+        Self {
+            is_local: self.is_local.or(Some(true)),
+            ..self.clone()
+        }
+    }
+
     /// `base` with the parts that were given.
     pub fn over(&self, base: Policy) -> Policy {
         Policy::new(

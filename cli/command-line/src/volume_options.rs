@@ -7,12 +7,15 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Subcommand, ValueEnum};
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::attr::MODE_ALL;
+use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::claim::is_claim_name;
-use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
+use polyfs_schema::volume::{
+    MountTimeout, Quota, Setting, SettingChoices, VolumeOptions, check_name,
+};
 
-use super::units;
+use super::{mount_options, units};
 use crate::CommonOptions;
 use crate::policy_flags::PolicyFlags;
 use crate::snapshot_flags::SnapshotFlags;
@@ -47,7 +50,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Change a volume's quota, policy, metadata mode, exclusivity, erasure coding, or the schedule, limit or visibility of its snapshots, also while it is mounted.
+    /// Change a volume's quota, policy, metadata mode, exclusivity, timeout, erasure coding, or the schedule, limit or visibility of its snapshots, also while it is mounted.
     Set {
         #[command(flatten)]
         target: Target,
@@ -127,6 +130,14 @@ pub struct Create {
 }
 
 impl Create {
+    /// The new volume's policy, or `None` for the master's choice: an exclusive volume is local if it can have a pool.
+    pub fn initial_policy(&self) -> Option<Policy> {
+        let is_exclusive = self.modes.exclusive() == Some(true);
+        let is_local = is_exclusive || self.modes.preset.is_some();
+        let local = Policy::new(Replicas::Default, None, true);
+        (self.policy.for_new(is_local)).or((is_local && !is_exclusive).then_some(local))
+    }
+
     pub fn options(&self) -> VolumeOptions {
         VolumeOptions {
             size: self.limits.size.and_then(|limit| limit.0),
@@ -184,21 +195,34 @@ impl Limits {
 }
 
 /// The flags for a volume's settings.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default, PartialEq)]
 pub struct Modes {
+    /// Choose the options that suit a kind of program. Other flags override them.
+    #[arg(long = "for", value_name = "USE", ignore_case = true)]
+    pub preset: Option<Preset>,
     /// When creates, renames, deletes and attribute changes become durable. A new volume follows the cluster's
     /// default_metadata, unless it is exclusive and so deferred.
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub metadata: Option<MetadataMode>,
     /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub exclusive: Option<bool>,
+    exclusive: Option<bool>,
+    /// Fail system calls with EIO after this long without progress: such as 5min, `never`, or `default` for 30s. A mount's
+    /// own --timeout overrides it.
+    #[arg(long, value_name = "DURATION|never", allow_hyphen_values = true, value_parser = timeout)]
+    timeout: Option<MountTimeout>,
     /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
     #[arg(long, value_name = "RULES", value_parser = super::schedule_options::schedule)]
     pub schedule: Option<Schedule>,
     /// Erasure-code data that has not been written for this long: such as 1h, 7d or `off`. Needs at least 4 nodes.
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = erasure_after)]
     pub erasure_after: Option<ErasureAfter>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Preset {
+    /// One writer, which has a local copy and waits through outages: --exclusive --local --timeout never.
+    Database,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -211,12 +235,27 @@ pub enum MetadataMode {
 }
 
 impl Modes {
-    pub fn choices(&self) -> Vec<(Setting, bool)> {
+    fn exclusive(&self) -> Option<bool> {
+        self.exclusive.or(self.preset.map(|Preset::Database| true))
+    }
+
+    /// The flags of a policy, with the preset's in place of those that are missing.
+    pub fn policy(&self, typed: &PolicyFlags) -> PolicyFlags {
+        match self.preset {
+            Some(Preset::Database) => typed.or_local(),
+            None => typed.clone(),
+        }
+    }
+
+    /// The settings that these flags and `snapshots` choose.
+    pub fn choices(&self, snapshots: SnapshotFlags) -> SettingChoices {
         let metadata = self
             .metadata
             .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred));
-        let exclusive = self.exclusive.map(|is_on| (Setting::Exclusive, is_on));
-        metadata.into_iter().chain(exclusive).collect()
+        let exclusive = self.exclusive().map(|is_on| (Setting::Exclusive, is_on));
+        let switches = snapshots.added_to(metadata.into_iter().chain(exclusive).collect());
+        let preset = self.preset.map(|Preset::Database| MountTimeout::NEVER);
+        SettingChoices::new(&switches, self.timeout.or(preset))
     }
 }
 
@@ -357,6 +396,16 @@ pub fn erasure_after(text: &str) -> Result<ErasureAfter, String> {
     }
 }
 
+fn timeout(text: &str) -> Result<MountTimeout, String> {
+    if text.trim().eq_ignore_ascii_case("default") {
+        return Ok(MountTimeout::DEFAULT);
+    }
+    match mount_options::parse(text)?.0 {
+        Some(limit) => MountTimeout::after(limit).ok_or("it is too long; write `never`".into()),
+        None => Ok(MountTimeout::NEVER),
+    }
+}
+
 /// Names are refused: they mean different IDs on different hosts and inside containers.
 pub fn id(text: &str) -> Result<u32, String> {
     let id = text.trim().parse().ok().filter(|id| *id != u32::MAX);
@@ -433,6 +482,45 @@ mod tests {
     }
 
     #[test]
+    fn typed_flags_override_the_preset() {
+        for (flags, is_exclusive, is_local, timeout) in [
+            ("", true, None, "never"),
+            ("--timeout 5min", true, None, "300s"),
+            (
+                "--timeout default --replicas 5",
+                true,
+                Some(true),
+                "default",
+            ),
+            ("--local=false", true, Some(false), "never"),
+            ("--exclusive=false", false, Some(true), "never"),
+        ] {
+            let line = format!("volume create db {flags} --for Database");
+            let create =
+                crate::parsed!(line, crate::Command::Volume(VolumeCommand::Create(it)) => it)
+                    .unwrap();
+            let settings = (create.modes.choices(create.snapshots)).over(Default::default());
+            assert_eq!(settings.has(Setting::Exclusive), is_exclusive, "{flags}");
+            assert_eq!(create.initial_policy().map(|it| it.is_local), is_local);
+            assert_eq!(settings.timeout().to_string(), timeout);
+        }
+    }
+
+    #[test]
+    fn a_mounts_configuration_file_sets_no_timeout_of_a_volume() {
+        use clap::CommandFactory as _;
+        let flags = |line: &str| {
+            let typed = Vec::from_iter(line.split(' ').map(Into::into));
+            let (file, tree) = (PathBuf::from("file"), crate::Invocation::command());
+            crate::configuration::flags_of_text(&file, "timeout = \"5s\"", &tree, &typed).unwrap()
+        };
+        assert_eq!(flags("polyfs mount /m").len(), 1);
+        for verb in ["create a", "set a", "clone a b", "import a dir"] {
+            assert!(flags(&format!("polyfs volume {verb}")).is_empty(), "{verb}");
+        }
+    }
+
+    #[test]
     fn a_claim_names_only_an_existing_volume() {
         for (line, is_valid) in [
             ("volume show shop/db", true),
@@ -465,6 +553,8 @@ mod tests {
                 "--erasure-after",
                 &["", "0", "7", "1M", "500ms", "-1h", "on", "999y"],
             ),
+            ("--timeout", &["", "0", "500ms", "-1s", "soon", "999y"]),
+            ("--for", &["", "db", "true"]),
             ("--sise", &["10G"]),
         ] {
             for value in values {

@@ -66,7 +66,10 @@ pub(crate) async fn run_in_process(
 
 const fn client_settings(options: MountOptions) -> ClientSettings {
     ClientSettings {
-        timeout: options.timeout(),
+        timeout: match options.timeout() {
+            Some(own) => own.0,
+            None => ClientSettings::VOLUME_TIMEOUT,
+        },
         sync_on_close: options.sync_on_close(),
     }
 }

@@ -28,7 +28,7 @@ use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
-    CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
+    CloneRecord, MountTimeout, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -111,6 +111,12 @@ impl Settings {
             .is_some_and(|it| it.has(Setting::Exclusive))
     }
 
+    /// `None` for the default.
+    fn timeout_text(&self, id: VolumeId) -> Option<String> {
+        let timeout = self.flags.get(&id)?.timeout();
+        (timeout != MountTimeout::DEFAULT).then(|| timeout.to_string())
+    }
+
     fn snapshot_dir(&self, id: VolumeId) -> Visibility {
         Visibility::of(self.flags.get(&id).copied().unwrap_or_default())
     }
@@ -191,19 +197,16 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
                 size: None,
                 files: None,
             },
-            modes:
-                Modes {
-                    metadata: None,
-                    exclusive: None,
-                    schedule: None,
-                    erasure_after: None,
-                },
+            modes,
             snapshots,
             policy,
             ..
-        } if *snapshots == SnapshotFlags::default() && policy.is_empty() => {
+        } if *modes == Modes::default()
+            && *snapshots == SnapshotFlags::default()
+            && policy.is_empty() =>
+        {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata, --exclusive, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
+                "nothing to set: give --size, --files, --for, --metadata, --exclusive, --timeout, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -292,14 +295,13 @@ async fn execute(
             policy,
         } => {
             let found = volume::find(access, &target.name).await?;
-            let found = set_policy(access, found, policy).await?;
+            let found = set_policy(access, found, policy, modes).await?;
             let found = set_erasure(access, found, modes).await?;
             let mut found = snapshot_limit::set(access, found, limit).await?;
             if let Some(schedule) = &modes.schedule {
                 found = volume::schedule::set(access, &found, schedule).await?;
             }
-            let found =
-                volume::configure(access, &found, &snapshots.added_to(modes.choices())).await?;
+            let found = volume::change_settings(access, &found, &modes.choices(*snapshots)).await?;
             let quota = limits.over(found.record.quota);
             match limits.size.or(limits.files) {
                 Some(_) => volume::set_quota(access, &found, quota).await?,
@@ -418,9 +420,17 @@ pub(crate) async fn check_erasure(
 async fn set_policy(
     access: &ClusterAccess,
     found: VolumeInfo,
-    flags: &PolicyFlags,
+    typed: &PolicyFlags,
+    modes: &Modes,
 ) -> anyhow::Result<VolumeInfo> {
-    match flags.change(volume::policy::get(access, found.id).await?) {
+    let current = volume::policy::get(access, found.id).await?;
+    match modes.policy(typed).change(current.clone()) {
+        // The rest of a preset is useful without a policy.
+        Some(_) if current.is_none() && typed.change(None).is_none() => {
+            let error = VolumeError::NoPolicy(found.record.name.clone());
+            output::notice(&format!("warning: --local is not set: {error}"));
+            Ok(found)
+        }
         Some(new) => {
             policy::check(&found.record.name, &new)?;
             Ok(volume::policy::set(access, &found, new).await?)
@@ -526,6 +536,10 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
             } else {
                 ""
             };
+            let timeout = settings
+                .timeout_text(volume.id)
+                .map(|limit| format!(", timeout: {limit}"))
+                .unwrap_or_default();
             let erasure = settings
                 .erasure_text(volume.id)
                 .map(|after| format!(", erasure after: {after}"))
@@ -540,7 +554,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .map(|it| format!("; policy: {}", policy::to_text(it)))
                 .unwrap_or_default();
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure}{snapshots}){policy}"
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{timeout}{erasure}{snapshots}){policy}"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -571,6 +585,7 @@ pub(crate) struct VolumeRow {
     pub(crate) metadata: &'static str,
     pub(crate) exclusive: bool,
     pub(crate) writer: Option<String>,
+    pub(crate) timeout: Option<String>,
     pub(crate) erasure_after_seconds: Option<u64>,
     pub(crate) policy: Option<PolicyRow>,
     /// Only `volume show` and `status` fetch it.
@@ -630,6 +645,7 @@ pub(crate) fn to_row(
         metadata: metadata_mode(settings, *id),
         exclusive: settings.is_exclusive(*id),
         writer: settings.writers.get(id).cloned(),
+        timeout: settings.timeout_text(*id),
         erasure_after_seconds: settings.erasure.get(id).map(Duration::as_secs),
         policy: settings.policies.get(id).map(PolicyRow::new),
         placement: None,
@@ -680,7 +696,13 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
     let shows_claim = volumes
         .iter()
         .any(|it| settings.claims.contains_key(&it.id));
-    let mut table = table(&[&headers[..], shows_claim.then_some("claim").as_slice()].concat());
+    let shows_timeout = volumes
+        .iter()
+        .any(|it| settings.timeout_text(it.id).is_some());
+    let mut all_headers = headers.clone();
+    all_headers.extend(shows_claim.then_some("claim"));
+    all_headers.extend(shows_timeout.then_some("timeout"));
+    let mut table = table(&all_headers);
     for VolumeInfo {
         id,
         record,
@@ -720,6 +742,10 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         }
         row.resize(headers.len(), String::new());
         row.extend(settings.claims.get(id).map(|it| it.name.clone()));
+        if shows_timeout {
+            row.resize(all_headers.len() - 1, String::new());
+            row.push(settings.timeout_text(*id).unwrap_or("default".into()));
+        }
         table.add_row(row);
     }
     table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))

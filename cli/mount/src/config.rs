@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use polyfs_connect::cluster::ClusterAddress;
 use polyfs_driver::ClientHandle;
+use polyfs_schema::limits::CALL_DEADLINE;
 
 /// What `polyfs mount` mounts, and how.
 #[derive(Debug)]
@@ -46,15 +47,29 @@ pub struct MountConfig {
 /// The settings that all kinds of mount share.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientSettings {
-    /// A system call fails after this long without progress. `None` waits forever.
+    /// A system call fails after this long without progress. `None` waits forever. See also [`Self::VOLUME_TIMEOUT`].
     pub timeout: Option<Duration>,
     /// Whether `close()` waits until the file is durable.
     pub sync_on_close: bool,
 }
 
 impl ClientSettings {
+    /// The value of `timeout` with which a mount follows its volume's.
+    pub const VOLUME_TIMEOUT: Option<Duration> = Some(Duration::ZERO);
+
+    /// The timeout for a process that does not know the volume's.
+    pub(crate) const fn timeout_or_default(self) -> Option<Duration> {
+        match self.timeout {
+            Self::VOLUME_TIMEOUT => Some(CALL_DEADLINE),
+            own => own,
+        }
+    }
+
     pub(crate) fn apply(self, client: &ClientHandle) {
-        client.set_timeout(self.timeout);
+        match self.timeout {
+            Self::VOLUME_TIMEOUT => client.follow_volume_timeout(),
+            own => client.set_timeout(own),
+        }
         client.set_sync_on_close(self.sync_on_close);
     }
 }

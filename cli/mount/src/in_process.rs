@@ -185,6 +185,9 @@ async fn serve(
         }
         shutdown.notify_saving().await;
     }
+    if !matches!(end, Ok(Ended::Unmounted)) {
+        unmount::limit_volume_timeout(mounted.client());
+    }
     let unmounted = unmount::unmount(mounted, signals).await;
     if let (Some(shutdown), Err(error)) = (&mut shutdown, &unmounted) {
         shutdown.notify_failed(&error.to_string()).await;

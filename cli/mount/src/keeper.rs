@@ -78,7 +78,7 @@ async fn keep(options: &MountConfig) -> anyhow::Result<()> {
             shutdown: None,
             reloads: None,
         },
-        call_timeout: options.client.timeout,
+        call_timeout: options.client.timeout_or_default(),
         is_stopping,
         upgrades: 0,
         next_restart: Instant::now(),

@@ -56,6 +56,13 @@ pub(crate) async fn unmount_with(
     Ok(unmounted?)
 }
 
+/// The mount was told to stop, as at a shutdown. Only its own `--timeout` may make that wait longer than usual.
+pub(crate) fn limit_volume_timeout(client: &ClientHandle) {
+    if client.follows_volume_timeout() && waits_long(client) {
+        client.set_timeout(Some(CALL_DEADLINE));
+    }
+}
+
 /// Keeps systemd from killing a slow write-back.
 pub(crate) fn extend_stop_timeout() {
     const EXTENSION_MICROS: u32 = 15_000_000;

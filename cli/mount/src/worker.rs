@@ -294,6 +294,9 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
         }
     };
     drop(traces);
+    if !unmounted {
+        unmount::limit_volume_timeout(mounted.client());
+    }
     keeper.report(&Report::Saving { unmounted });
     unmount::unmount_with(
         mounted,

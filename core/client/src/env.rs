@@ -44,6 +44,8 @@ pub(super) struct Env {
     /// The ID of the mounted volume, once its root's attributes have been read.
     pub(super) volume: Option<VolumeId>,
     pub(super) volume_settings: VolumeSettings,
+    /// Whether the timeout comes from `volume_settings`.
+    pub(super) follows_volume_timeout: bool,
     /// See [`Client::force_deferred_metadata`](crate::Client::force_deferred_metadata).
     pub(super) forces_deferral: bool,
     pub(super) era: MountEra,
@@ -69,6 +71,7 @@ impl Env {
             minimises_idle_traffic: false,
             volume: None,
             volume_settings: VolumeSettings::default(),
+            follows_volume_timeout: false,
             forces_deferral: false,
             era: MountEra::default(),
             rng: Rng::new(seed),

@@ -150,6 +150,19 @@ impl Client {
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
         let timeout = timeout.unwrap_or(Duration::MAX);
         self.parts.env.deadlines.set_timeout(timeout);
+        self.parts.env.follows_volume_timeout = false;
+    }
+
+    /// Takes the timeout from the volume's settings, as they change, until [`Self::set_timeout`] is called.
+    pub const fn follow_volume_timeout(&mut self) {
+        self.parts.env.follows_volume_timeout = true;
+        self.set_volume_settings(self.volume_settings());
+    }
+
+    /// Whether the timeout is the volume's.
+    #[must_use]
+    pub const fn follows_volume_timeout(&self) -> bool {
+        self.parts.env.follows_volume_timeout
     }
 
     /// See [`Self::set_timeout`].
@@ -172,6 +185,13 @@ impl Client {
     /// Reports the volume's current settings. The driver follows it with an input: the renewal that carried them, if any.
     pub const fn set_volume_settings(&mut self, settings: VolumeSettings) {
         self.parts.env.volume_settings = settings;
+        if self.parts.env.follows_volume_timeout {
+            let timeout = match settings.timeout().limit() {
+                Some(limit) => limit,
+                None => Duration::MAX,
+            };
+            self.parts.env.deadlines.set_timeout(timeout);
+        }
     }
 
     /// Defers metadata changes from the next call on, whatever the volume's setting.

@@ -108,6 +108,8 @@ impl Level {
     pub const DECLARED_OPTIONS: Self = Self(10);
     /// A volume can restrict `.snapshots` to root.
     pub const ROOT_SNAPSHOT_DIR: Self = Self(10);
+    /// A volume has a timeout, which its mounts follow.
+    pub const VOLUME_TIMEOUTS: Self = Self(10);
     /// An admin command marks an unreachable node dead.
     pub const MARK_DEAD: Self = Self(10);
     /// The master sends health reasons and refusals as codes with fields.

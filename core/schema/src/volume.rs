@@ -7,6 +7,7 @@ mod lifecycle;
 mod naming;
 mod options;
 pub mod space;
+mod timeout;
 mod usage;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use self::naming::{BORROWED_CHANGE, change_number, chunk_version, reserved_run};
-pub use self::options::{Setting, VolumeOptions, check_name};
+pub use self::options::{Setting, SettingChoices, VolumeOptions, check_name};
+pub use self::timeout::MountTimeout;
 pub use self::usage::{Allowance, QuotaSource, Tally};
 pub use super::clone::*;
 use super::ids::{Epoch, GroupId, SessionId, VolumeId};
@@ -47,7 +49,7 @@ pub struct Quota {
     pub files: Option<u64>,
 }
 
-/// The [settings](crate::volume::Setting) of a volume that are on, one bit each. Level 5.
+/// The [settings](crate::volume::Setting) of a volume that are on, one bit each, and its [timeout](MountTimeout). Level 5.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSettings(pub u64);
 
@@ -276,6 +278,17 @@ impl VolumeRequest {
     /// Whether it stores settings in which this one is on.
     #[must_use]
     pub const fn turns_on(&self, setting: Setting) -> bool {
+        self.settings().has(setting)
+    }
+
+    /// Whether it stores settings with a timeout.
+    #[must_use]
+    pub const fn sets_timeout(&self) -> bool {
+        !matches!(self.settings().timeout(), MountTimeout::DEFAULT)
+    }
+
+    /// The settings that it stores, or the empty ones.
+    const fn settings(&self) -> VolumeSettings {
         if let Self::Propose(
             VolumeEntry::CreateWith { settings, .. }
             | VolumeEntry::CreateWithPolicy { settings, .. }
@@ -289,9 +302,9 @@ impl VolumeRequest {
             | CloneEntry::CreateWithPolicy(NewClone { settings, .. }, _),
         ) = self
         {
-            return settings.has(setting);
+            return *settings;
         }
-        false
+        VolumeSettings(0)
     }
 
     /// Whether it concerns policies or pools.
@@ -330,6 +343,9 @@ impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if self.sets_timeout() {
+            return Level::VOLUME_TIMEOUTS;
+        }
         if self.turns_on(Setting::RootSnapshotDir) {
             return Level::ROOT_SNAPSHOT_DIR;
         }
@@ -661,4 +677,9 @@ pub enum VolumeError {
         "--snapshot-dir root needs feature level 10; use `off`, or upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     RootSnapshotDirUnsupported,
+    /// The cluster's feature level is too low for a volume's timeout. It is never sent.
+    #[error(
+        "a volume's --timeout, which --for database sets, needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    TimeoutUnsupported,
 }

@@ -13,7 +13,7 @@ use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use crate::engine::{self, found};
 use crate::exclusive;
 use crate::host_dir::HostDir;
-use crate::options::{EXCLUSIVE, asks_for_exclusive};
+use crate::options::imply_exclusive;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -136,7 +136,8 @@ fn requested(container: &ContainerInspectResponse) -> impl Iterator<Item = &str>
     let mounts = config.flat_map(|config| config.mounts.iter().flatten());
     mounts.filter_map(|mount| {
         let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
-        let is_requested = asks_for_exclusive(driver.options.as_ref()?.get(EXCLUSIVE));
+        let options = driver.options.as_ref()?;
+        let is_requested = imply_exclusive(|key| options.get(key).map(String::as_str));
         mount.source.as_deref().filter(|_| is_requested)
     })
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::root_options::RootOptions;
 use crate::command;
 use crate::host_dir::{Entry, HostDir};
-use crate::options::{EXCLUSIVE, FROM, asks_for_exclusive, create_command};
+use crate::options::{EXCLUSIVE, FROM, create_command, imply_exclusive};
 
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
 const CLONE_TIMEOUT: Duration = Duration::from_secs(110);
@@ -167,7 +167,7 @@ impl Catalog {
         let deadline = Instant::now() + START_WAIT;
         while let Some(failure) = self.run(&arguments, limit).await? {
             match failure.code.as_str() {
-                "exists" if asks_for_exclusive(options.get(EXCLUSIVE)) => {
+                "exists" if imply_exclusive(|key| options.get(key).map(String::as_str)) => {
                     self.require_exclusive(name).await?;
                     break;
                 }

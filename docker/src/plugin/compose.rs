@@ -14,7 +14,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use serde_yaml_ng::Value as Yaml;
 
 use crate::declared::{Options, add_option, unix_ms};
-use crate::options::{EXCLUSIVE, asks_for_exclusive};
+use crate::options::{EXCLUSIVE, PRESET, imply_exclusive};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The most files that are read through `include` for each file of the project. This also ends cycles.
@@ -89,17 +89,19 @@ impl VolumeUse {
     pub(super) fn asks_for_exclusive(&self, host_root: &Path) -> bool {
         let project = self.read_all(host_root);
         project.errors.iter().for_each(|reason| self.warn(reason));
-        let mut values = project
+        let mut matching = project
             .declarations
             .iter()
             .filter(|(key, declaration)| self.matches(key, declaration))
-            .filter_map(|(_, declaration)| declaration.options.get(EXCLUSIVE));
-        values.any(|value| {
-            let has_variable = value.contains('$');
+            .map(|(_, declaration)| &declaration.options);
+        matching.any(|options| {
+            let get = |key: &str| options.get(key).map(String::as_str);
+            let deciding = get(EXCLUSIVE).or(get(PRESET));
+            let has_variable = deciding.is_some_and(|value| value.contains('$'));
             if has_variable {
                 self.warn("its value has a variable");
             }
-            !has_variable && asks_for_exclusive(Some(value))
+            !has_variable && imply_exclusive(get)
         })
     }
 
@@ -367,6 +369,8 @@ mod tests {
             ("", true),
             ("{driver_opts: {size: 1G}}", true),
             ("{driver_opts: {exclusive: 'false'}}", false),
+            ("{driver_opts: {exclusive: 'false', for: database}}", false),
+            ("{driver_opts: !override {for: database}}", true),
             ("{driver_opts: {exclusive: !reset 'true'}}", false),
             ("{driver_opts: !override {size: 1G}}", false),
             ("!override {driver_opts: {exclusive: 'true'}}", true),

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::compose::VolumeUse;
 use crate::engine::{self, found};
 use crate::host_dir::{Entry, HostDir};
-use crate::options::{EXCLUSIVE, asks_for_exclusive};
+use crate::options::imply_exclusive;
 
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A Compose file may be on a network filesystem that hangs.
@@ -96,8 +96,8 @@ fn search(directory: &Path, volume: &str) -> io::Result<Found> {
 fn asks(host_config: &Value, volume: &str) -> bool {
     let mut mounts = host_config["Mounts"].as_array().into_iter().flatten();
     mounts.any(|mount| {
-        let value = &mount["VolumeOptions"]["DriverConfig"]["Options"][EXCLUSIVE];
-        mount["Source"] == volume && asks_for_exclusive(value.as_str().map(String::from).as_ref())
+        let options = &mount["VolumeOptions"]["DriverConfig"]["Options"];
+        mount["Source"] == volume && imply_exclusive(|key| options[key].as_str())
     })
 }
 

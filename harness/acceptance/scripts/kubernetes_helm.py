@@ -70,6 +70,7 @@ def check_class_parameters() -> None:
         "erasure_after": ("1day 12h", 7),
         "exclusive": (False, "maybe"),
         "files": ("1.5M", 0),
+        "for": ("database", "web"),
         "gid": ("0", -1),
         "local": ("Yes", 2),
         "metadata": ("Durable", "lazy"),
@@ -78,6 +79,7 @@ def check_class_parameters() -> None:
         "schedule": ("15min:4, daily=7", "hourly"),
         "snapshot-dir": ("root", "hidden"),
         "snapshot-limit": ("1.5 GiB", "10%"),
+        "timeout": ("5min", "soon"),
         "uid": (1000000, "postgres"),
     }
     good = {key: pair[0] for key, pair in good_and_bad.items()}

@@ -10,6 +10,7 @@
   "erasure-after" (list (print $duration $none "|never") "a duration such as 7d, or off")
   "exclusive" $switch
   "files" (list (print `0*[1-9]\d*|` $number "[kmg]" $none) "a positive number such as 100k, or none")
+  "for" (list "database" "database")
   "from" (list `[^@\s]+(@.+)?` "VOLUME or VOLUME@SNAPSHOT")
   "gid" $id
   "local" $switch
@@ -19,6 +20,7 @@
   "schedule" (list (printf "%s([,;+]%s)*%s" $rule $rule $none) "rules such as hourly:24,daily:7, or none")
   "snapshot-dir" (list (print (first $switch) "|root") "on, off or root")
   "snapshot-limit" (list (print $number "([kmgtpe]i?)?b?" $none) "a size such as 10G, or none")
+  "timeout" (list (print $duration "|" $number "|never|default") "a duration such as 5min, never or default")
   "uid" $id
 }}
 {{- $names := keys $forms | sortAlpha | join ", " }}

@@ -6,7 +6,8 @@ spec:
   attachRequired: false
   fsGroupPolicy: File
 {{- range $name, $class := .Values.storageClasses }}
-{{- if dig "enabled" true $class }}
+{{- $fallback := or (ne $name "polyfs-database") (dig "polyfs" "enabled" true $.Values.storageClasses) }}
+{{- if dig "enabled" $fallback $class }}
 ---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass

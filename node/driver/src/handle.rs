@@ -162,6 +162,17 @@ impl ClientHandle {
         self.0.inner().lock().client.set_timeout(timeout);
     }
 
+    /// Takes the timeout from the volume's settings, as they change, until [`Self::set_timeout`] is called.
+    pub fn follow_volume_timeout(&self) {
+        self.0.inner().lock().client.follow_volume_timeout();
+    }
+
+    /// Whether the timeout is the volume's.
+    #[must_use]
+    pub fn follows_volume_timeout(&self) -> bool {
+        self.0.inner().lock().client.follows_volume_timeout()
+    }
+
     /// See [`Self::set_timeout`].
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {

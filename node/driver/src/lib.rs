@@ -445,8 +445,9 @@ impl<R: Runtime> Driver<R> {
                 Input::MasterAnswer { message, reply }
             });
             if let Some(next) = next {
-                let settings = mount_settings::received(mount.access.ask_master(next).await);
+                let reply = mount.access.ask_master(next).await;
                 mount.drive(|inner| {
+                    let settings = mount_settings::received(reply, inner.client.volume_settings());
                     inner.client.set_volume_settings(settings);
                     Input::Tick
                 });

@@ -53,12 +53,14 @@ pub(crate) fn follow_up(
     (level >= Level::BATCHES).then_some(MasterRequest::Operator(request))
 }
 
-/// The settings in its response. Without one the defaults apply, since they promise the most.
-pub(crate) fn received(reply: Option<MasterReply>) -> VolumeSettings {
-    match reply {
+/// The settings in its response. Without one, the switches are off, since that promises the most. The `known` timeout
+/// stays, because an outage may have begun.
+pub(crate) fn received(reply: Option<MasterReply>, known: VolumeSettings) -> VolumeSettings {
+    let settings = match reply {
         Some(MasterReply::Operator(Answer::Volume(VolumeReply::Settings(all)))) => {
-            all.into_values().next().unwrap_or_default()
+            all.into_values().next()
         }
-        _ => VolumeSettings::default(),
-    }
+        _ => None,
+    };
+    settings.unwrap_or(VolumeSettings::default().with_timeout(known.timeout()))
 }

@@ -5,7 +5,7 @@ use polyfs_access::volume::{self, space};
 use polyfs_backup::{Extras, VolumeOptions};
 use polyfs_cli_support::output;
 use polyfs_schema::level::Level;
-use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};
+use polyfs_schema::volume::{MountTimeout, Setting, SettingChoices, VolumeError, VolumeInfo};
 
 use crate::cluster::ClusterAccess;
 
@@ -79,7 +79,12 @@ pub(crate) async fn apply(
             options.settings.has(setting) && is_supported(flag, level),
         )
     });
-    current = volume::configure(access, &current, &choices).await?;
+    let timeout = Some(options.settings.timeout()).filter(|it| {
+        *it == MountTimeout::DEFAULT
+            || is_supported(&format!("--timeout {it}"), Level::VOLUME_TIMEOUTS)
+    });
+    let choices = SettingChoices::new(&choices, timeout);
+    current = volume::change_settings(access, &current, &choices).await?;
     if options.quota.is_limited() {
         current = volume::set_quota(access, &current, options.quota).await?;
     }

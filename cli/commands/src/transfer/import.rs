@@ -102,10 +102,11 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
     check_name(name)?;
     let (staged, choices) = (
         staging::staged_name(name, access.runtime().random()),
-        create.snapshots.added_to(create.modes.choices()),
+        create.modes.choices(create.snapshots),
     );
-    let policy = create.policy.for_new(create.modes.exclusive == Some(true));
-    let staged = volume::policy::create(access, &staged, &root, &choices, policy.as_ref()).await?;
+    let policy = create.initial_policy();
+    let staged =
+        volume::policy::create_with(access, &staged, &root, &choices, policy.as_ref()).await?;
     let config = Session::config(&staged.record.name, false);
     let filled = async {
         let session = Session::open(client::open(access.clone(), config)).await?;

@@ -24,15 +24,16 @@ pub(super) async fn create(
 ) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
     let flags = &create.policy;
-    let mut initial = flags.for_new(create.modes.exclusive == Some(true));
+    let mut initial = create.initial_policy();
     match volume::find(access, name).await {
         Ok(_) => initial = None,
         Err(VolumeError::NotFound(_)) => options = owned_by_caller(options),
         Err(error) => return Err(error.into()),
     }
-    let choices = create.snapshots.added_to(create.modes.choices());
+    let choices = create.modes.choices(create.snapshots);
     let creation = async {
-        let created = policy::create(access, name, &options, &choices, initial.as_ref()).await?;
+        let created =
+            policy::create_with(access, name, &options, &choices, initial.as_ref()).await?;
         match flags.is_empty()
             || flags
                 .change(policy::get(access, created.id).await?)
@@ -62,8 +63,9 @@ pub(super) async fn clone(
     let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));
-    overrides.choices = options.snapshots.added_to(options.modes.choices());
-    let flags = &options.policy;
+    let choices = options.modes.choices(options.snapshots);
+    (overrides.choices, overrides.timeout) = (choices.switches, choices.timeout);
+    let flags = options.modes.policy(&options.policy);
     if !flags.is_empty() {
         let settings = volume::settings(access)
             .await?

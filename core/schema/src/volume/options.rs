@@ -1,7 +1,9 @@
 //! What a user chooses for a new volume.
 
+use alloc::vec::Vec;
+
 use crate::place::Salt;
-use crate::volume::{Quota, RootSpec, VolumeError, VolumeRecord, VolumeSettings};
+use crate::volume::{MountTimeout, Quota, RootSpec, VolumeError, VolumeRecord, VolumeSettings};
 
 const ROOT_MODE: u16 = 0o755;
 
@@ -59,6 +61,32 @@ impl VolumeSettings {
         choices
             .iter()
             .fold(self, |all, (setting, is_on)| all.with(*setting, *is_on))
+    }
+}
+
+/// The parts of [`VolumeSettings`] that a command chooses. The others stay as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SettingChoices {
+    /// The settings to turn on or off.
+    pub switches: Vec<(Setting, bool)>,
+    /// The timeout of the mounts.
+    pub timeout: Option<MountTimeout>,
+}
+
+impl SettingChoices {
+    /// Choices with these fields.
+    #[must_use]
+    pub fn new(switches: &[(Setting, bool)], timeout: Option<MountTimeout>) -> Self {
+        let switches = switches.to_vec();
+        Self { switches, timeout }
+    }
+
+    /// `base` with the chosen parts.
+    #[must_use]
+    pub fn over(&self, base: VolumeSettings) -> VolumeSettings {
+        base.with_all(&self.switches)
+            .with_timeout(self.timeout.unwrap_or(base.timeout()))
     }
 }
 

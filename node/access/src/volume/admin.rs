@@ -18,8 +18,8 @@ use polyfs_schema::place::Salt;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{
-    Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
-    VolumeReply, VolumeRequest, VolumeSettings, check_name,
+    Phase, Quota, Setting, SettingChoices, VolumeChange, VolumeEntry, VolumeError, VolumeInfo,
+    VolumeOptions, VolumeReply, VolumeRequest, VolumeSettings, check_name,
 };
 
 use super::{IDLE_REPORT_INTERVAL, REPORT_INTERVAL};
@@ -107,14 +107,15 @@ pub async fn create_with<R: Runtime>(
     options: &VolumeOptions,
     choices: &[(Setting, bool)],
 ) -> Result<VolumeInfo, VolumeError> {
-    create_any(access, name, options, choices, None).await
+    let choices = SettingChoices::new(choices, None);
+    create_any(access, name, options, &choices, None).await
 }
 
 pub(super) async fn create_any<R: Runtime>(
     access: &Access<R>,
     name: &str,
     options: &VolumeOptions,
-    choices: &[(Setting, bool)],
+    choices: &SettingChoices,
     policy: Option<&Policy>,
 ) -> Result<VolumeInfo, VolumeError> {
     check_name(name)?;
@@ -143,7 +144,7 @@ pub(super) async fn create_any<R: Runtime>(
         },
     };
     let settings = initial_settings(access, choices).await?;
-    let preferred = settings.with(Setting::SnapshotDir, true).with_all(choices);
+    let preferred = choices.over(settings.with(Setting::SnapshotDir, true));
     let volume = match propose(access, entry(preferred)).await {
         Err(VolumeError::SnapshotDirUnsupported) => propose(access, entry(settings)).await?,
         created => created?,
@@ -163,10 +164,11 @@ pub(super) async fn create_any<R: Runtime>(
 
 async fn initial_settings<R: Runtime>(
     access: &Access<R>,
-    choices: &[(Setting, bool)],
+    choices: &SettingChoices,
 ) -> Result<VolumeSettings, VolumeError> {
-    let chosen = VolumeSettings::default().with_all(choices);
+    let chosen = choices.over(VolumeSettings::default());
     if choices
+        .switches
         .iter()
         .any(|(setting, _)| *setting == Setting::DeferredMetadata)
     {
@@ -228,13 +230,13 @@ pub async fn writers<R: Runtime>(
 async fn changed_settings<R: Runtime>(
     access: &Access<R>,
     id: VolumeId,
-    choices: &[(Setting, bool)],
+    choices: &SettingChoices,
 ) -> Result<Option<VolumeSettings>, VolumeError> {
-    if choices.is_empty() {
+    if *choices == SettingChoices::default() {
         return Ok(None);
     }
     let old = settings(access).await?.remove(&id).unwrap_or_default();
-    Ok(Some(old.with_all(choices)).filter(|new| *new != old))
+    Ok(Some(choices.over(old)).filter(|new| *new != old))
 }
 
 /// Turns settings on or off, and waits as long as healthy mounts need to follow.
@@ -246,6 +248,18 @@ pub async fn configure<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
     choices: &[(Setting, bool)],
+) -> Result<VolumeInfo, VolumeError> {
+    change_settings(access, volume, &SettingChoices::new(choices, None)).await
+}
+
+/// [`configure`], which can also change the timeout.
+///
+/// # Errors
+/// As [`configure`].
+pub async fn change_settings<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    choices: &SettingChoices,
 ) -> Result<VolumeInfo, VolumeError> {
     let Some(new) = changed_settings(access, volume.id, choices).await? else {
         return Ok(volume.clone());
@@ -423,6 +437,7 @@ pub(super) async fn request<R: Runtime>(
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
                 return Err(match request.level() {
+                    _ if request.sets_timeout() => VolumeError::TimeoutUnsupported,
                     _ if request.turns_on(Setting::RootSnapshotDir) => {
                         VolumeError::RootSnapshotDirUnsupported
                     }

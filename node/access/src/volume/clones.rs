@@ -13,8 +13,8 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{
-    CloneEntry, CloneRecord, NewClone, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeReply,
-    VolumeRequest, VolumeSettings, check_name,
+    CloneEntry, CloneRecord, MountTimeout, NewClone, Phase, Quota, Setting, SettingChoices,
+    VolumeError, VolumeInfo, VolumeReply, VolumeRequest, VolumeSettings, check_name,
 };
 use thiserror::Error;
 
@@ -73,6 +73,8 @@ pub struct Overrides {
     pub schedule: Option<Schedule>,
     /// Its policy.
     pub policy: Option<Policy>,
+    /// The timeout of its mounts.
+    pub timeout: Option<MountTimeout>,
 }
 
 /// Clones a snapshot, or the volume as it is now, and waits until the clone can be mounted.
@@ -138,7 +140,7 @@ pub async fn create_with<R: Runtime>(
         origin,
         replaces: None,
         quota: overrides.quota.unwrap_or(source.record.quota),
-        settings: settings.with_all(&overrides.choices),
+        settings: SettingChoices::new(&overrides.choices, overrides.timeout).over(settings),
         nonce: Salt(access.runtime().random()),
     };
     copy(access, new, overrides, source.usage.files, progress).await

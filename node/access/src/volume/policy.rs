@@ -6,7 +6,8 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::{Policy, PoolList};
 use polyfs_schema::volume::{
-    Setting, VolumeChange, VolumeError, VolumeInfo, VolumeOptions, VolumeReply, VolumeRequest,
+    Setting, SettingChoices, VolumeChange, VolumeError, VolumeInfo, VolumeOptions, VolumeReply,
+    VolumeRequest,
 };
 
 use super::admin;
@@ -23,6 +24,21 @@ pub async fn create<R: Runtime>(
     name: &str,
     options: &VolumeOptions,
     choices: &[(Setting, bool)],
+    policy: Option<&Policy>,
+) -> Result<VolumeInfo, VolumeError> {
+    let choices = SettingChoices::new(choices, None);
+    create_with(access, name, options, &choices, policy).await
+}
+
+/// [`create`], which can also choose the timeout.
+///
+/// # Errors
+/// As [`create`].
+pub async fn create_with<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    options: &VolumeOptions,
+    choices: &SettingChoices,
     policy: Option<&Policy>,
 ) -> Result<VolumeInfo, VolumeError> {
     match admin::create_any(access, name, options, choices, policy).await {

@@ -1,11 +1,11 @@
 //! Compares declared options with the volume and with its last declaration. Only what differs from both is an edit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_docker::declared::{Declared, Source};
 use polyfs_schema::host::UnappliedCause;
 use polyfs_schema::volume::declaration::Declaration;
-use polyfs_supervisor::options::FROM;
+use polyfs_supervisor::options::{DATABASE, FROM, PRESET, is_database};
 
 use super::state::{VolumeState, default_value};
 
@@ -114,6 +114,7 @@ impl Context {
     }
 
     pub(super) fn plan(&self, new: &Declared) -> Plan {
+        let new = &expand_preset(new);
         let (rank, mut plan) = (self.rank(new), Plan::default());
         let mut record = self
             .last
@@ -168,6 +169,22 @@ impl Context {
         plan.record = (is_new && record.is_valid()).then_some(record);
         plan
     }
+}
+
+/// Replaces a valid preset by its options, so that each is compared, overridden and deleted alone.
+fn expand_preset(declared: &Declared) -> Declared {
+    let mut expanded = declared.clone();
+    if let Some(names) = declared.options.get(PRESET)
+        && names.iter().all(|it| is_database(it))
+    {
+        expanded.options.remove(PRESET);
+        for (key, value) in DATABASE {
+            // A variable leaves the values unknown.
+            let values = BTreeSet::from_iter(names.first().map(|_| value.into()));
+            expanded.options.entry(key.into()).or_insert(values);
+        }
+    }
+    expanded
 }
 
 #[cfg(test)]
@@ -273,6 +290,27 @@ mod tests {
                 "{after}"
             );
         }
+    }
+
+    #[test]
+    fn a_preset_is_edited_as_its_options() {
+        let mut it = volume("exclusive=true");
+        for (time_ms, (options, expected)) in (1..).zip([
+            ("exclusive=true", "exclusive=true"),
+            ("for=database", "for=database"),
+            ("for=database timeout=5min", "for=database timeout=300s"),
+            ("for=Database", "exclusive=true local=true timeout=never"),
+            ("", "exclusive=true local=true"),
+        ]) {
+            assert_eq!(deploy(&mut it, stack(), time_ms, options), []);
+            assert_eq!(it.state, volume(expected).state, "{options}");
+        }
+        assert_eq!(deploy(&mut it, stack(), 9, "for=web"), [InvalidValue]);
+
+        // The plugin makes a shared volume exclusive.
+        let mut it = volume("");
+        assert_eq!(deploy(&mut it, stack(), 1, "for=database"), []);
+        assert_eq!(it.state, volume("local=true timeout=never").state);
     }
 
     #[test]

@@ -52,13 +52,11 @@ impl VolumeState {
             "files" => new.quota.files = given.files,
             _ => {}
         }
-        new.settings = new
-            .settings
-            .with_all(&create.snapshots.added_to(modes.choices()));
+        new.settings = modes.choices(create.snapshots).over(new.settings);
+        new.policy = modes.policy(&create.policy).over(new.policy);
         new.schedule = modes.schedule.unwrap_or(new.schedule);
         new.erasure_after = modes.erasure_after.map_or(new.erasure_after, |it| it.0);
         new.snapshot_limit = create.snapshots.limit.map_or(new.snapshot_limit, |it| it.0);
-        new.policy = create.policy.over(new.policy);
         if let Some((uid, gid, mode)) = &mut new.root {
             *uid = given.uid.unwrap_or(*uid);
             *gid = given.gid.unwrap_or(*gid);
@@ -107,7 +105,7 @@ pub(super) fn default_value(key: &str) -> Option<&'static str> {
     match key {
         "size" | "files" | "schedule" | "snapshot-limit" => Some("none"),
         "erasure-after" => Some("off"),
-        "replicas" => Some("default"),
+        "replicas" | "timeout" => Some("default"),
         "disks" => Some("any"),
         _ => None,
     }
