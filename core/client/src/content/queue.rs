@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
@@ -45,6 +45,7 @@ pub(crate) fn advance(cx: &mut ContentContext<'_>, ino: Ino) {
     }
     borrowed::request_bases(cx, ino);
     let mut want = run_queue(cx, ino);
+    accept_stuck_pages(cx, ino);
     if timeouts::end_overdue(cx, ino) {
         want = run_queue(cx, ino);
     }
@@ -193,6 +194,26 @@ fn start_change(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> St
     file.keeps_set_id = cx.env.context(call.id()).keeps_set_id;
     commit::start_job(cx, ino, plan, Finish::Call(call.clone()));
     Started::Yes
+}
+
+/// No signal ends the kernel's wait for a mapping's write-back, so a long timeout would keep a killed process from exiting.
+fn accept_stuck_pages(cx: &mut ContentContext<'_>, ino: Ino) {
+    while cx.env.deadlines.timeout() > CALL_DEADLINE {
+        let mut queue = cx.files.file(ino).queue.iter().enumerate();
+        let Some((index, ContentCall::Write { mapped: true, .. })) =
+            queue.find(|(_, call)| call.needs() == LeaseKind::Exclusive)
+        else {
+            return;
+        };
+        if !(cx.requests).is_in_outage(cx.regions, cx.session, cx.env, INTERRUPT_OUTAGE_TERMINATE) {
+            return;
+        }
+        let call = cx.files.file(ino).queue.remove(index);
+        let call = call.expect("it was just found");
+        if !buffer_without_lease(cx, ino, &call) {
+            return cx.files.file(ino).queue.insert(index, call);
+        }
+    }
 }
 
 /// Takes mapped pages from the kernel during an outage, if that is possible. The next grant decides their fate.

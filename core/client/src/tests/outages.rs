@@ -10,6 +10,7 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, RenameMode, Reply};
+use polyfs_schema::volume::{MountTimeout, VolumeSettings};
 
 use super::cluster::ROOT;
 use super::content::{create, end, read, start_sync, sync, write};
@@ -176,7 +177,18 @@ fn fsync_fails_once_when_a_lock_on_another_file_is_lost() {
 
 #[test]
 fn mapped_pages_are_accepted_during_an_outage() {
+    store_during_an_outage(Some(CALL_DEADLINE));
+}
+
+/// Otherwise a killed process could not exit.
+#[test]
+fn mapped_pages_are_accepted_without_a_timeout_too() {
+    store_during_an_outage(None);
+}
+
+fn store_during_an_outage(timeout: Option<Duration>) {
     let mut net = Net::new(1, 4);
+    net.clients[0].set_timeout(timeout);
     let (ino, handle) = create(&mut net, 0);
     write(&mut net, 0, (ino, handle), 0, b"old");
     sync(&mut net, 0, ino);
@@ -198,6 +210,22 @@ fn mapped_pages_are_accepted_during_an_outage() {
         net.cluster.inodes[&ino].inline.as_deref(),
         Some(&b"new"[..])
     );
+}
+
+#[test]
+fn a_mount_follows_its_volumes_timeout_until_it_has_its_own() {
+    let of = |timeout| VolumeSettings::default().with_timeout(timeout);
+    let mut net = Net::new(1, 5);
+    let client = &mut net.clients[0];
+    client.set_volume_settings(of(MountTimeout::NEVER));
+    assert_eq!(client.timeout(), Some(CALL_DEADLINE), "it is not a mount");
+    client.follow_volume_timeout();
+    assert_eq!(client.timeout(), None);
+    client.set_volume_settings(of(MountTimeout::DEFAULT));
+    assert_eq!(client.timeout(), Some(CALL_DEADLINE));
+    client.set_timeout(Some(SECOND));
+    client.set_volume_settings(of(MountTimeout::NEVER));
+    assert_eq!(client.timeout(), Some(SECOND));
 }
 
 #[test]
