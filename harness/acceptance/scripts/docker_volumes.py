@@ -94,6 +94,21 @@ def existing_volumes(host: Host) -> None:
     host.sh(f"docker unpause {AGENT}")
 
 
+def preset(host: Host) -> None:
+    def timeout(volume: str) -> object:
+        shown = json.loads(host.sh(f"polyfs volume show {volume} --json"))
+        return shown["volume"]["timeout"]
+
+    host.sh(f"{CREATE} -o for=database -o timeout=5min fresh; {CREATE} grown")
+    assert is_exclusive(host, "fresh") and timeout("fresh") == "300s"
+    host.refuses(f"{CREATE} -o for=web typo", "database")
+    asks = ASKS.replace("exclusive=true", "for=database")
+    host.sh(f"{SERVE} --name grown {asks}grown app sleep 1d")
+    assert is_exclusive(host, "grown")
+    until("a preset applies to an existing volume", lambda: timeout("grown") == "never")
+    host.sh("docker rm -f grown")
+
+
 def superseded(host: Host) -> None:
     """Without the source of its bind mount, a container's restart fails."""
     bind = "--mount type=bind,source=/var/lib/needed,target=/needed"
@@ -260,7 +275,7 @@ def masks(host: Host) -> None:
 
 if __name__ == "__main__":
     CASES = {
-        "options": [root_options, turns, existing_volumes, destinations, binds],
+        "options": [root_options, turns, existing_volumes, preset, destinations, binds],
         "exclusive": [holders, compose, superseded, new_master, blind_plugin, masks],
     }
     with network(1, "--bridge none --iptables=false") as (only,):

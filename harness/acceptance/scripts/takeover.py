@@ -36,12 +36,12 @@ class Host:
 
     numbers = itertools.count(10)
 
-    def __init__(self, engine: type[Engine], settings: str) -> None:
+    def __init__(self, engine: type[Engine], settings: str, volume: str = "db") -> None:
         self.number = next(self.numbers)
         self.pid = self.boot()
         address = f"{NETWORKS['clients']}.{self.number}"
         self.engine = engine(address, f"/proc/{self.pid}/root/run/db")
-        self.spawn("mount", "polyfs mount /run/db --volume db --wait 2min")
+        self.spawn("mount", f"polyfs mount /run/db --volume {volume} --wait 2min")
         until("the volume is mounted", lambda: self.has_printed("mounted"))
         server = self.spawn("server", f"cd /run/db; {self.engine.server()} {settings}")
 
@@ -168,7 +168,15 @@ def survive(
     return new
 
 
-def start_cluster(binary: str) -> None:
+def start_node(number: int) -> subprocess.Popen[bytes]:
+    address = f"{NETWORKS['storage']}.{number}"
+    command = ["polyfs", "node", "--data", f"n{number}", "--listen", address]
+    command += ["--serve-waypoint"] if number == 1 else []
+    with open(f"n{number}.log", "a") as log:
+        return subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log)
+
+
+def start_cluster(binary: str) -> list[subprocess.Popen[bytes]]:
     assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
     storage = NETWORKS["storage"]
     ENVIRONMENT["PATH"] = f"{WORK}/bin:{ENVIRONMENT['PATH']}"
@@ -179,15 +187,14 @@ def start_cluster(binary: str) -> None:
     for name, prefix in NETWORKS.items():
         sh(f"""ip link add {name} address 02:00:00:77:00:01 up type bridge
             for it in 1 2 3; do ip address add {prefix}.$it/24 dev {name}; done""")
-    for number, flag in enumerate(["--serve-waypoint", "", ""], 1):
-        node = f"polyfs node --data n{number} --listen {storage}.{number} {flag}"
-        sh(f"{node} >n{number}.log 2>&1 &")
+    nodes = [start_node(number) for number in (1, 2, 3)]
 
     def is_healthy() -> bool:
         status = json.loads(attempt("polyfs status --json").stdout or "{}")
         return status.get("health") == "ok" and len(status["nodes"]) == 3
 
     until("the cluster is up", is_healthy)
+    return nodes
 
 
 def main(engine: type[Engine]) -> None:

@@ -1,4 +1,4 @@
-"""The databases of takeover.py. Each stores text values under numeric keys.
+"""The databases of takeover.py and database_outages.py. Each stores text values under numeric keys.
 
 Their buffers and logs are small, so that checkpoints and log rewrites run during the load.
 """
@@ -8,6 +8,7 @@ import contextlib
 import http.client
 import json
 import os
+import socket
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -15,6 +16,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from docker_hosts import sh, until
+from sqlite_server import PORT
 
 CACHE = os.environ.get("POLYFS_CACHE", "/var/tmp/polyfs-tools")
 # Returns whether the server has acknowledged the commit. It may raise OSError instead.
@@ -99,6 +101,91 @@ class MariaDb(Engine):
     def check(self) -> None:
         report = sh(f"{self.client()} -e 'check table db.t extended'")
         assert report.split() == ["db.t", "check", "status", "OK"], report
+
+
+class Postgres(Engine):
+    SYNCED = "-c synchronous_commit=on"
+    UNSYNCED = "-c synchronous_commit=off"
+    SETTINGS = "-c shared_buffers=4MB -c min_wal_size=2MB -c max_wal_size=4MB"
+
+    @staticmethod
+    def programs() -> Path:
+        return max(Path("/usr/lib/postgresql").glob("*/bin"))
+
+    def launcher(self) -> str:
+        return ""
+
+    def server(self) -> str:
+        run = f"setpriv --reuid postgres --regid postgres --clear-groups {self.programs()}"
+        # Copying is much faster than initdb's many small writes.
+        return f"""[ -e pg ] || {{ {run}/initdb -D /run/pg --data-checksums --wal-segsize 1
+                echo 'host all all all trust' >>/run/pg/pg_hba.conf
+                cp -a /run/pg .; polyfs sync .; }}
+            rm -f pg/postmaster.pid
+            {self.launcher()} {run}/postgres -D pg -h 0.0.0.0 -k /run {self.SETTINGS}"""
+
+    def client(self) -> str:
+        flags = f"-qAtX -v ON_ERROR_STOP=1 -U postgres -h {self.address}"
+        return f"{self.programs()}/psql {flags}"
+
+    def probe(self) -> str:
+        return f"{self.client()} -c 'create table if not exists t (k int primary key, v text)'"
+
+    def connect(self) -> AbstractContextManager[Put]:
+        return session(self.client(), "insert into t values ({}, '{}');\nselect 'OK';")
+
+    def rows(self) -> dict[int, str]:
+        return pairs(sh(f"{self.client()} -F ' ' -c 'select k, v from t'"))
+
+    def check(self) -> None:
+        flags = f"--install-missing --heapallindexed -U postgres -h {self.address}"
+        sh(f"{self.programs()}/pg_amcheck {flags} -t t")
+
+
+class ContainedPostgres(Postgres):
+    """The first process of a PID namespace below that of its mount."""
+
+    def launcher(self) -> str:
+        return "unshare --pid --fork --mount-proc"
+
+
+class Sqlite(Engine):
+    """In WAL mode, with a process for each client."""
+
+    SYNCED = "full"
+    UNSYNCED = "off"
+
+    def server(self) -> str:
+        return f"python3 {Path(__file__).resolve().with_name('sqlite_server.py')}"
+
+    def probe(self) -> str:
+        return f": </dev/tcp/{self.address}/{PORT}"
+
+    @contextlib.contextmanager
+    def statements(self) -> Iterator[Callable[[str], str]]:
+        with (
+            socket.create_connection((self.address, PORT)) as connection,
+            connection.makefile("r") as responses,
+        ):
+
+            def execute(statement: str) -> str:
+                connection.sendall(f"{statement}\n".encode())
+                return responses.readline()
+
+            yield execute
+
+    @contextlib.contextmanager
+    def connect(self) -> Iterator[Put]:
+        with self.statements() as execute:
+            yield lambda k, v: execute(f"insert into t values ({k}, '{v}')") == "\n"
+
+    def rows(self) -> dict[int, str]:
+        with self.statements() as execute:
+            return pairs(execute("select k, v from t"))
+
+    def check(self) -> None:
+        with self.statements() as execute:
+            assert execute("pragma integrity_check") == "ok\n"
 
 
 class Valkey(Engine):

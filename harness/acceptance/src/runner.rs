@@ -14,7 +14,7 @@ use polyfs_tooling::workspace::Workspace;
 use polyfs_tooling::{docker28, install, jepsen, kubernetes, released};
 use serde::Serialize;
 
-use crate::cases::{console, find, suites};
+use crate::cases::{console, database_volumes, find, suites};
 use crate::context::{Context, Measurement};
 use crate::schedule;
 use crate::test_case::{Requires, TestCase};
@@ -261,7 +261,7 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     if test.id.starts_with("kubernetes-upgrade-") {
         released::binary(workspace, released::LATEST)?;
     }
-    if test.id.starts_with("takeover-") {
+    if test.id.starts_with("takeover-") || test.id == database_volumes::ALL_OUTAGES.id {
         install::databases()?;
     }
     if test.id == "backup-bench" {

@@ -10,6 +10,7 @@ pub(crate) mod console;
 mod controller;
 mod copy;
 mod damage;
+pub(crate) mod database_volumes;
 mod databases;
 mod deferred;
 mod disk_cache;
@@ -112,6 +113,10 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &backups::TREE,
     &policies::COMMANDS,
     &exclusive::EXCLUSIVE,
+    &database_volumes::OPTIONS,
+    &database_volumes::SIGNALS,
+    &database_volumes::SHUTDOWN,
+    &database_volumes::SHORT_OUTAGE,
     &snapshots::COMMANDS,
     &snapshots::DIRECTORY,
     &snapshots::SCHEDULE,
@@ -237,6 +242,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &exclusive::MARIADB,
     &exclusive::VALKEY,
     &exclusive::ETCD,
+    &database_volumes::ALL_OUTAGES,
+    &database_volumes::DOCKER,
     &docker::FAULTS,
     &docker::LATE,
     &docker::DISKS,
