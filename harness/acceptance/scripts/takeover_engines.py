@@ -139,7 +139,7 @@ class Postgres(Engine):
 
     def check(self) -> None:
         flags = f"--install-missing --heapallindexed -U postgres -h {self.address}"
-        sh(f"{self.programs()}/pg_amcheck {flags} -t t")
+        sh(f"{self.programs()}/pg_amcheck {flags} -t t postgres")
 
 
 class ContainedPostgres(Postgres):
