@@ -1,7 +1,9 @@
 //! The deadline of each running call, which progress extends.
 //!
-//! The part that a call waits for decides what happens when it expires.
+//! The part that a call waits for decides what happens when it expires. Timeouts count only the time in which the mount
+//! ran. Leases and the session count real time, because other machines rely on their end.
 
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use polyfs_collections::SortedMap;
@@ -11,11 +13,18 @@ use polyfs_schema::vfs::Call;
 
 use crate::port::CallId;
 
+/// A timer that is this late shows a pause: the process was stopped or starved, or its machine suspended.
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// Beyond this many pauses, the two oldest count as one.
+const PAUSES_KEPT: usize = 64;
+
 /// The deadlines of running calls. A blocking lock call has none.
 #[derive(Debug)]
 pub(super) struct Deadlines {
     calls: SortedMap<CallId, Instant>,
     timeout: Duration,
+    /// The end and the length of each of the mount's pauses, oldest first.
+    pauses: VecDeque<(Instant, Duration)>,
 }
 
 impl Deadlines {
@@ -34,10 +43,34 @@ impl Deadlines {
         }
     }
 
+    /// The deadline of a wait whose last progress was at `since`.
+    pub(super) fn after(&self, since: Instant) -> Instant {
+        since + self.timeout + self.paused_since(since)
+    }
+
+    pub(super) fn paused_since(&self, since: Instant) -> Duration {
+        let later = self.pauses.iter().rev().take_while(|(end, _)| *end > since);
+        later.map(|(end, span)| end.since(since).min(*span)).sum()
+    }
+
+    /// The mount has not run for `span` before `now`.
+    pub(super) fn note_pause(&mut self, now: Instant, span: Duration) {
+        if self.pauses.len() == PAUSES_KEPT
+            && let Some((_, oldest)) = self.pauses.pop_front()
+        {
+            self.pauses[0].1 += oldest;
+        }
+        self.pauses.push_back((now, span));
+        for deadline in self.calls.values_mut() {
+            *deadline = *deadline + span;
+        }
+    }
+
     /// Restarts a call's timeout from progress made at `since`.
     pub(super) fn extend(&mut self, since: Instant, id: CallId) {
+        let extended = self.after(since);
         if let Some(deadline) = self.calls.get_mut(&id) {
-            *deadline = (*deadline).max(since + self.timeout);
+            *deadline = extended.max(*deadline);
         }
     }
 
@@ -60,6 +93,7 @@ impl Default for Deadlines {
         Self {
             calls: SortedMap::new(),
             timeout: CALL_DEADLINE,
+            pauses: VecDeque::new(),
         }
     }
 }

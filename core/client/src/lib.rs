@@ -158,6 +158,12 @@ impl Client {
         Some(self.parts.env.deadlines.timeout()).filter(|timeout| *timeout < Duration::MAX)
     }
 
+    /// For how long the mount was paused since that time, as of its last input. Pauses do not count towards timeouts.
+    #[must_use]
+    pub fn paused_since(&self, since: Instant) -> Duration {
+        self.parts.env.deadlines.paused_since(since)
+    }
+
     /// Reports a feature level that the cluster has reached. The client's level never falls.
     pub fn set_level(&mut self, level: Level) {
         self.parts.env.level = self.parts.env.level.max(level);
@@ -215,7 +221,7 @@ impl Client {
 
     /// A node has announced a leader change, or the connection to it has closed. The driver follows it with `Input::Tick`.
     pub fn on_leader_change(&mut self, now: Now, node: NodeId) {
-        self.parts.env.now = now;
+        self.advance(now);
         leaders::review_dormancy(&mut self.parts.files, &mut self.parts.env, Some(node));
     }
 
@@ -253,7 +259,7 @@ impl Client {
     /// Ends a lookup with the result of [`CacheRange::decode`](crate::disk_cache::CacheRange::decode). The driver follows it
     /// with `Input::Tick`.
     pub fn on_cache_lookup(&mut self, now: Now, id: LookupId, data: Option<bytes::Bytes>) {
-        self.parts.env.now = now;
+        self.advance(now);
         disk_results::on_result(&mut self.parts.content_context(), id, data);
     }
 
@@ -269,16 +275,28 @@ impl Client {
         }
     }
 
+    /// Sets the clock. The time by which the next tick is overdue does not count towards any timeout.
+    fn advance(&mut self, now: Now) {
+        let due = self.poll_timeout().map_or(now.mono, |(at, _)| at);
+        let env = &mut self.parts.env;
+        let late = now.mono.since(due.max(env.now.mono));
+        env.now = now;
+        if late >= deadlines::PAUSE_MIN {
+            env.deadlines.note_pause(now.mono, late);
+            self.parts.requests.postpone_deadlines(env, late);
+        }
+    }
+
     /// Handles one input.
     pub fn handle_input(&mut self, now: Now, input: Input) {
-        self.parts.env.now = now;
+        self.advance(now);
         self.parts.metadata.hints.set_clock(now.wall);
         self.handover.handle(&mut self.parts, input);
     }
 
     /// The caller has a signal pending. The driver repeats this while the call waits, and follows it with `Input::Tick`.
     pub fn interrupt(&mut self, now: Now, id: CallId, signal: Signal) {
-        self.parts.env.now = now;
+        self.advance(now);
         signals::interrupt(&mut self.parts, id, signal);
     }
 
@@ -440,7 +458,7 @@ impl Client {
     /// # Errors
     /// If an unmount or another handover has begun.
     pub fn suspend(&mut self, now: Now, limit: Duration) -> Result<(), SuspendError> {
-        self.parts.env.now = now;
+        self.advance(now);
         self.handover.suspend(&mut self.parts, limit)
     }
 
@@ -471,7 +489,7 @@ impl Client {
 
     /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
     pub fn resume(&mut self, now: Now) {
-        self.parts.env.now = now;
+        self.advance(now);
         self.handover.resume(&mut self.parts);
     }
 

@@ -47,14 +47,15 @@ fn has_timed_out(parts: &mut Parts, since: Instant) -> bool {
         .owed_progress()
         .max(parts.deferral.owed_progress())
     {
-        Some(progress) => now >= since.max(progress) + parts.env.deadlines.timeout(),
+        Some(progress) => now >= parts.env.deadlines.after(since.max(progress)),
         None => now >= cleanup_deadline(parts, since),
     }
 }
 
 /// Only unsaved data is worth a longer wait.
 fn cleanup_deadline(parts: &Parts, since: Instant) -> Instant {
-    since + parts.env.deadlines.timeout().min(CALL_DEADLINE)
+    let deadlines = &parts.env.deadlines;
+    since + deadlines.timeout().min(CALL_DEADLINE) + deadlines.paused_since(since)
 }
 
 pub(super) fn drive(parts: &mut Parts) {

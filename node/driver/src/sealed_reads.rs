@@ -19,6 +19,8 @@ use polyfs_schema::shard::Reader;
 
 /// The longest pause before the client asks for the layout of an unreadable block again.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// An attempt that took longer may span a pause of the mount, and does not count as an outage of its block.
+const ATTEMPT_MAX: Duration = Duration::from_secs(10);
 
 /// One mount's reads of sealed chunks.
 pub(crate) struct SealedReads<R: Runtime> {
@@ -131,7 +133,12 @@ impl<R: Runtime> SealedReads<R> {
             }
             Err(error) => error,
         };
-        let outage = self.outages.lock().failed(runtime.now().mono, began, chunk);
+        let now = runtime.now().mono;
+        let began = match now.since(began) < ATTEMPT_MAX {
+            true => began,
+            false => now,
+        };
+        let outage = self.outages.lock().failed(now, began, chunk);
         let is_final = match &error {
             // The layout may have come from a lagging replica or the cache, and its shards may have been collected since.
             ReadError::Lost(ids) => self.shards.are_owned(reader, &sealed.layout, ids).await,

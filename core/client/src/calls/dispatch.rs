@@ -248,8 +248,8 @@ fn name_call(parts: &mut Parts, id: CallId, call: Call) {
             replies::send(&mut parts.content_context(), id, Err(FsError::Access));
         }
         Call::StatFs => {
-            let until = parts.env.now.mono + parts.env.deadlines.timeout();
-            runner::start_call(parts, id, Stats { until });
+            let since = parts.env.now.mono;
+            runner::start_call(parts, id, Stats { since });
         }
         _ => unreachable!("the caller tells these apart"),
     }

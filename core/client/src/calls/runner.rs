@@ -128,6 +128,7 @@ pub(crate) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, route: Option<
         regions: &parts.regions,
         delegations: &mut parts.locks.delegations,
         now: parts.env.now.mono,
+        deadlines: &parts.env.deadlines,
         session_valid: parts.session.is_valid(parts.env.now.mono),
         answered: route.as_ref().map(|route| route.places),
     };

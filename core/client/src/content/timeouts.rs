@@ -58,7 +58,7 @@ fn first_deadline(files: &ContentCache, env: &Env, ino: Ino) -> Option<(Instant,
             env.deadlines
                 .of(id)
                 .unwrap_or_default()
-                .max(progress + timeout),
+                .max(env.deadlines.after(progress)),
             id,
         )
     };

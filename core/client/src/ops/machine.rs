@@ -10,6 +10,7 @@ use polyfs_schema::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{FsStats, Outcome};
 
+use crate::deadlines::Deadlines;
 use crate::diagnosis::{IoCause, Resource};
 use crate::locks::delegations::Delegations;
 use crate::metadata::hints::Hints;
@@ -79,6 +80,7 @@ pub(crate) struct OpContext<'a> {
     pub(crate) regions: &'a RegionMap,
     pub(crate) delegations: &'a mut Delegations,
     pub(crate) now: Instant,
+    pub(crate) deadlines: &'a Deadlines,
     /// The session cannot have expired.
     pub(crate) session_valid: bool,
     /// The range of the region that sent the response.

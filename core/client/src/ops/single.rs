@@ -263,8 +263,8 @@ impl Op for Lookup {
 /// statfs(2).
 #[derive(Debug)]
 pub(crate) struct Stats {
-    /// When to stop retrying.
-    pub(crate) until: Instant,
+    /// When the call began.
+    pub(crate) since: Instant,
 }
 
 impl Op for Stats {
@@ -279,7 +279,7 @@ impl Op for Stats {
     fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
         match event {
             OpEvent::Start | OpEvent::Woken | OpEvent::Changed => {
-                if cx.now < self.until {
+                if cx.now < cx.deadlines.after(self.since) {
                     Next::Stats
                 } else {
                     Next::GiveUp(IoCause::TimedOut(Resource::Master.into()))

@@ -372,7 +372,7 @@ impl Requests {
             return false;
         };
         let progress = self.last_progress(regions, env, pending);
-        let deadline = progress + env.deadlines.timeout();
+        let deadline = env.deadlines.after(progress);
         if deadline <= now || matches!(pending.owner, Owner::Detached | Owner::Prefetch(_)) {
             return true;
         }
@@ -384,6 +384,17 @@ impl Requests {
         }
         env.timers.set(deadline, Wake::Request(id));
         false
+    }
+
+    /// The mount was paused for `span`.
+    pub(crate) fn postpone_deadlines(&mut self, env: &mut Env, span: Duration) {
+        for (id, pending) in &mut self.open {
+            if let Some(deadline) = &mut pending.retry.deadline {
+                env.timers.unset(*deadline, Wake::Request(*id));
+                *deadline = *deadline + span;
+                env.timers.set(*deadline, Wake::Request(*id));
+            }
+        }
     }
 
     /// A `Busy` refusal carried a marker, which changes while the mount that holds the file's lease makes progress.

@@ -4,14 +4,14 @@ use core::time::Duration;
 
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::limits::{CALL_DEADLINE, LEASE_TERM};
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{Call, Handle};
+use polyfs_schema::vfs::{Call, Handle, RenameMode};
 
 use super::cluster::ROOT;
-use super::content::{BOTH, create, open, write};
+use super::content::{BOTH, create, end, open, start_sync, write};
 use super::harness::Net;
-use super::names::make;
+use super::names::{attr, make};
 use crate::port::CallId;
 
 const A_SECOND: Duration = Duration::from_secs(1);
@@ -123,4 +123,59 @@ fn a_slow_listing_is_not_resent_to_the_same_node_soon() {
     net.dead = None;
     assert!(net.run_until(A_SECOND, |net| net.outcomes.contains_key(&(0, listed))));
     assert!(net.outcomes[&(0, listed)].is_ok());
+}
+
+/// Starts a change of names, an fsync, a rename behind it, a read and statfs, none of which gets a response.
+fn start_stalled_calls(net: &mut Net) -> [CallId; 5] {
+    let clean = create(net, 0);
+    let dirty = attr(net.call(0, make(ROOT, b"g", FileKind::Regular)));
+    let dirty = (dirty.ino, open(net, 0, dirty.ino, BOTH));
+    write(net, 0, dirty, 0, &[1; 9000]);
+    (net.partitioned, net.master_unreachable) = (true, true);
+    net.pass(LEASE_TERM * 2);
+    let rename = Call::Rename {
+        dir: ROOT,
+        name: b"g".to_vec(),
+        to_dir: ROOT,
+        to_name: b"h".to_vec(),
+        mode: RenameMode::Replace,
+        victim: None,
+    };
+    [
+        net.start(0, make(ROOT, b"d", FileKind::Directory)),
+        start_sync(net, dirty.0),
+        net.start(0, rename),
+        start_read(net, clean),
+        net.start(0, Call::StatFs),
+    ]
+}
+
+#[test]
+fn calls_in_flight_complete_after_a_pause_of_the_mount() {
+    let mut net = Net::new(1, 5);
+    let calls = start_stalled_calls(&mut net);
+    net.now = net.now + CALL_DEADLINE * 100;
+    net.pass(A_SECOND);
+    (net.partitioned, net.master_unreachable) = (false, false);
+    for id in calls {
+        end(&mut net, id).unwrap();
+    }
+}
+
+#[test]
+fn a_starved_mount_times_out_by_the_time_that_it_ran() {
+    let mut net = Net::new(1, 5);
+    let calls = start_stalled_calls(&mut net);
+    let mut ran = Duration::ZERO;
+    while !calls.iter().all(|id| net.outcomes.contains_key(&(0, *id))) {
+        let any_ended = calls.iter().any(|id| net.outcomes.contains_key(&(0, *id)));
+        assert!(!any_ended || ran >= CALL_DEADLINE * 3 / 4, "after {ran:?}");
+        assert!(ran <= CALL_DEADLINE + A_SECOND);
+        net.pass(A_SECOND);
+        net.now = net.now + 7 * A_SECOND;
+        ran += A_SECOND;
+    }
+    for id in calls {
+        assert_eq!(net.outcomes[&(0, id)], Err(FsError::Io));
+    }
 }

@@ -122,13 +122,16 @@ impl Readers {
                 // This fails at once if the mount was fenced or its token revoked.
                 call(mount, Call::StatFs).await?;
             }
+            let waited = mount.now().since(started);
+            // The client notices a pause at its next tick.
+            mount.0.sleep(RETRY_PAUSE).await;
+            let paused = mount.0.inner().lock().client.paused_since(started);
             if mount
                 .timeout()
-                .is_some_and(|limit| mount.now().since(started) >= limit)
+                .is_some_and(|limit| waited.saturating_sub(paused) >= limit)
             {
                 return Err(io_error(IoCause::TimedOut(Resource::Master.into())));
             }
-            mount.0.sleep(RETRY_PAUSE).await;
         }
     }
 
