@@ -39,6 +39,8 @@ enum Purpose {
     Stats(TaskId),
     /// Makes this session a holder of the mounted snapshot.
     Pin(SessionId),
+    /// Reports whether the mount has no timeout.
+    Patience(SessionId, bool),
 }
 
 /// An open session.
@@ -93,6 +95,10 @@ pub(super) struct Session {
     refusal: Option<WriterRefusal>,
     /// Whether the volume was exclusive at this session's last renewal; `None` before the first.
     is_exclusive: Option<bool>,
+    /// The feature level at the mount's last renewal.
+    renewed_level: Option<Level>,
+    /// The session that the master knows to have no timeout (P21).
+    patient: Option<SessionId>,
 }
 
 impl Session {
@@ -115,6 +121,8 @@ impl Session {
             latest: None,
             refusal: None,
             is_exclusive: None,
+            renewed_level: None,
+            patient: None,
         }
     }
 
@@ -129,6 +137,16 @@ impl Session {
             return Some(false);
         }
         self.is_exclusive
+    }
+
+    /// Whether the regions log the end of this session, which may precede a rise of the feature level (P21).
+    pub(super) fn ends_with_courtesy(&self, env: &Env) -> bool {
+        self.renewed_level.unwrap_or(env.level) >= Level::COURTESY
+    }
+
+    /// Whether the master knows that the mount has no timeout.
+    pub(super) fn is_patient(&self) -> bool {
+        self.patient.is_some() && self.patient == self.latest
     }
 
     /// Whether close(2) must wait for write-back, because that may fail for lack of space.
@@ -186,6 +204,7 @@ impl Session {
                     let request = MasterRequest::Operator(admin::Request::Snapshot(mount));
                     self.send_once(env, Purpose::Pin(live.id), request);
                 }
+                self.report_patience(env, live.id);
                 if now >= self.renew_at {
                     self.renew_at = now + SESSION_RENEWAL;
                     self.send_once(
@@ -222,6 +241,17 @@ impl Session {
                 ),
                 None => self.send(env, Purpose::Map, MasterRequest::Map),
             }
+        }
+    }
+
+    fn report_patience(&mut self, env: &mut Env, session: SessionId) {
+        let is_patient = env.deadlines.timeout() == Duration::MAX && !env.config.read_only;
+        if is_patient != self.is_patient() && env.level >= Level::COURTESY {
+            let request = MasterRequest::SetPatient {
+                session,
+                is_patient,
+            };
+            self.send_once(env, Purpose::Patience(session, is_patient), request);
         }
     }
 
@@ -309,6 +339,7 @@ impl Session {
             | Purpose::Close
             | Purpose::Map
             | Purpose::MapChanges
+            | Purpose::Patience(..)
             | Purpose::Pin(_) => env.timers.set(again, Wake::Session),
         }
     }
@@ -358,10 +389,16 @@ impl Session {
                 if let Stage::Open(live) = &mut self.stage {
                     live.renewal = live.renewal.max(renewal);
                     self.is_exclusive = Some(env.volume_settings.has(Setting::Exclusive));
+                    self.renewed_level = Some(env.level);
                     let was_good = self.is_valid(env.now.mono);
                     self.confirmed(sent);
                     self.observe_map_version(env, map);
                     return (!was_good).then_some(SessionEvent::Reconfirmed);
+                }
+            }
+            MasterReply::PatientSet => {
+                if let Purpose::Patience(session, is_patient) = purpose {
+                    self.patient = is_patient.then_some(session);
                 }
             }
             MasterReply::Closed => self.on_closed(env),
@@ -464,11 +501,8 @@ impl Session {
         Some(SessionEvent::Reconfirmed)
     }
 
-    /// Discards the open session so that a new one is opened. Returns false if none was open.
-    pub(super) fn reset(&mut self, env: &mut Env) -> bool {
-        if !matches!(self.stage, Stage::Open(_)) {
-            return false;
-        }
+    /// Discards the open session so that a new one is opened.
+    pub(super) fn reset(&mut self, env: &mut Env) {
         self.stage = Stage::Opening;
         self.nonce = env.rng.next();
         self.opening_since = None;
@@ -477,9 +511,9 @@ impl Session {
         // Late responses for the old session must not affect the new one.
         let in_flight = &mut self.in_flight;
         in_flight.retain(|_, (purpose, _)| {
-            *purpose != Purpose::Renew || planted!("old_session_answered")
+            !matches!(purpose, Purpose::Renew | Purpose::Patience(..))
+                || planted!("old_session_answered")
         });
-        true
     }
 
     pub(super) fn close(&mut self, env: &mut Env) {

@@ -1,8 +1,9 @@
 //! The order in which the parts give up an ended session's requests, locks and leases (P8).
 //!
-//! The writer of an exclusive volume reclaims its locks instead, if its next session shows that it is still the writer (P16).
+//! The mount then reclaims its locks under its next session, and loses those that another mount has taken (P21).
 
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, Refusal};
@@ -42,13 +43,30 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
     }
 }
 
+/// How the mount can regain the locks of its session, which has ended.
+fn plan_reclaim(parts: &mut Parts) -> Option<Reclaim> {
+    let (session, env) = (&parts.session, &parts.env);
+    let earlier = parts.locks.reclaim.take();
+    let is_unchecked = match &earlier {
+        Some(earlier) => !earlier.is_checked(),
+        None => session.is_sole_writer(env) != Some(false) && !session.ends_with_courtesy(env),
+    };
+    if is_unchecked {
+        return Some(Reclaim::default());
+    }
+    // The regions never see a snapshot mount's locks.
+    let is_checked = env.level >= Level::COURTESY && env.era.snapshot().is_none();
+    let ended = session.latest().filter(|_| is_checked)?;
+    Some(Reclaim::after(ended, earlier))
+}
+
 /// The session has ended: operations in slots fail, and a new session is opened. Dirty data is kept.
 pub(super) fn recover(parts: &mut Parts) {
-    let may_reclaim =
-        parts.session.is_sole_writer(&parts.env) != Some(false) || parts.locks.reclaim.is_some();
-    if !parts.session.reset(&mut parts.env) {
+    if parts.session.live().is_none() {
         return;
     }
+    let reclaim = plan_reclaim(parts);
+    parts.session.reset(&mut parts.env);
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
     let (layer, mut cx) = parts.deferred_context();
@@ -56,13 +74,15 @@ pub(super) fn recover(parts: &mut Parts) {
     driver::on_session_loss(layer, &mut cx);
     // A lock's holder assumes that its files are as it left them: SQLite would roll back from a journal that is now empty.
     let is_intact = layer.stats().losses == losses || planted!("locks_outlive_deferred_changes");
-    let reclaims = may_reclaim && is_intact;
-    parts.locks.reclaim = reclaims.then(Reclaim::default);
+    parts.locks.reclaim = reclaim.filter(|_| is_intact);
+    let reclaims = parts.locks.reclaim.is_some();
+    let mut restarted = parts.requests.of_reclaim();
     if reclaims {
         // Their effects end with the session, so their calls can start over.
-        for id in parts.requests.lock_changes() {
-            completion::finish(parts, id, Answer::Refused(Refusal::Changed), None);
-        }
+        restarted.extend(parts.requests.lock_changes());
+    }
+    for id in restarted {
+        completion::finish(parts, id, Answer::Refused(Refusal::Changed), None);
     }
     let deferred = parts.requests.of_deferral();
     for id in parts.requests.end_session().into_iter().chain(deferred) {
@@ -90,25 +110,30 @@ pub(super) fn recover(parts: &mut Parts) {
 
 /// Starts a reclaim once the new session is confirmed, and resumes the other requests when it has ended.
 pub(super) fn drive_reclaim(parts: &mut Parts) {
-    let Some(reclaim) = &parts.locks.reclaim else {
+    let Some(mut reclaim) = parts.locks.reclaim.take() else {
         return;
     };
-    let Some(is_sole_writer) = parts.session.is_sole_writer(&parts.env) else {
-        return;
+    let is_entitled = match reclaim.is_checked() {
+        _ if parts.session.is_denied() => Some(false),
+        true => parts.session.live().map(|_| true),
+        false => parts.session.is_sole_writer(&parts.env),
     };
-    let is_refused = parts.session.is_denied() || !is_sole_writer && !reclaim.is_started();
-    if !is_refused && !reclaim.is_started() {
-        parts.locks.reclaim = Some(Reclaim::start(parts.locks.held()));
+    let starts = is_entitled == Some(true) && !reclaim.is_started();
+    if starts {
+        reclaim.start(parts.locks.held());
+    }
+    let is_refused =
+        is_entitled == Some(false) && (parts.session.is_denied() || !reclaim.is_started());
+    if is_refused || reclaim.is_finished() {
+        lose_locks(parts, &|ino| {
+            is_entitled != Some(true) || reclaim.is_lost(ino)
+        });
+        return parts.requests.unpark();
+    }
+    parts.locks.reclaim = Some(reclaim);
+    if starts {
         for (ino, _) in parts.locks.lock_holders() {
             locking::reclaim_next(parts, ino);
         }
-    }
-    if let Some(ended) = parts
-        .locks
-        .reclaim
-        .take_if(|it| is_refused || it.is_finished())
-    {
-        lose_locks(parts, &|ino| !is_sole_writer || ended.is_lost(ino));
-        parts.requests.unpark();
     }
 }

@@ -6,13 +6,13 @@
 //! The master counts a term from the renewal's arrival, and the mount from when it sent it. So the mount's term ends
 //! first, even with clock drift.
 //!
-//! A session that no other client can be waiting for is *retained* after its term: the master postpones its end, and its
-//! mount can still renew it (P16). To the mount and the regions, that looks like an outage of the master.
+//! A session that no other client is waiting for is *retained* after its term: the master postpones its end, and its
+//! mount can still renew it (P21). To the mount and the regions, that looks like an outage of the master.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::planted;
@@ -61,8 +61,8 @@ pub enum Output {
 struct Expiry {
     until: Instant,
     ending: bool,
-    /// Whether every review since the last renewal allowed retention; `None` before the first.
-    may_retain: Option<bool>,
+    /// The shortest retention that a review has allowed since the last renewal; `None` before the first.
+    retention: Option<Duration>,
 }
 
 impl Expiry {
@@ -70,16 +70,18 @@ impl Expiry {
         Self {
             until,
             ending: false,
-            may_retain: None,
+            retention: None,
         }
     }
 
     /// When the session's end is proposed next.
     fn deadline(&self) -> Instant {
-        match self.may_retain {
-            Some(true) if !self.ending => self.until + RETENTION,
-            Some(_) | None => self.until,
-        }
+        self.until + self.retention.filter(|_| !self.ending).unwrap_or_default()
+    }
+
+    /// Whether it will be retained, and its term is over or nearly so.
+    fn is_absent(&self, now: Instant) -> bool {
+        self.until < self.deadline() && self.until <= now + ABSENCE_NOTICE
     }
 }
 
@@ -96,9 +98,12 @@ pub struct Sessions {
 /// The interval at which an unapplied end is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long a session is retained after its term. It is bounded because a dead mount's session keeps deleted files, and
-/// makes each new region leader wait a lease term.
-const RETENTION: Duration = Duration::from_secs(120);
+/// How long a session is retained after its term, if its mount has a timeout. It is bounded because a dead mount's session
+/// keeps deleted files, and makes each new region leader wait a lease term.
+pub(crate) const RETENTION: Duration = Duration::from_secs(120);
+
+/// A session counts as absent this long before its term ends, so that the demand of a waiting client arrives in time.
+const ABSENCE_NOTICE: Duration = Duration::from_millis(1500);
 
 impl Sessions {
     /// Gives each of the `living` sessions a full term. `term` is the Raft term of group 0, below 2^31.
@@ -149,10 +154,30 @@ impl Sessions {
         }
     }
 
-    /// Reports the sessions that may be retained. Any other ends with its current term, even if a later review includes it.
-    pub fn review(&mut self, retainable: &SortedSet<SessionId>) {
+    /// Reports how long each session may be retained. Until its next renewal, no later review extends that.
+    pub fn limit_retention(&mut self, allowed: &SortedMap<SessionId, Duration>) {
         for (id, expiry) in &mut self.expiries {
-            expiry.may_retain = Some(expiry.may_retain != Some(false) && retainable.contains(id));
+            let allowed = allowed.get(id).copied().unwrap_or_default();
+            expiry.retention = Some(expiry.retention.unwrap_or(allowed).min(allowed));
+            self.next_expiry = self.next_expiry.min(expiry.deadline());
+        }
+    }
+
+    /// The sessions that regions may [demand](Self::demand).
+    pub fn absent(&self, now: Instant) -> impl Iterator<Item = SessionId> {
+        let all = self.expiries.iter();
+        all.filter(move |(_, it)| it.is_absent(now))
+            .map(|(id, _)| *id)
+    }
+
+    /// Another client waits for a session. Unless its mount has returned, it ends with its term.
+    pub fn demand(&mut self, now: Instant, session: SessionId) {
+        if let Some(expiry) = self
+            .expiries
+            .get_mut(&session)
+            .filter(|it| it.is_absent(now))
+        {
+            expiry.retention = Some(Duration::ZERO);
             self.next_expiry = self.next_expiry.min(expiry.deadline());
         }
     }
@@ -182,8 +207,11 @@ impl Sessions {
     #[must_use]
     pub fn is_any_overdue(&self, now: Instant) -> bool {
         let left_when_late = term_with_drift().saturating_sub(SESSION_RENEWAL + CLIENT_RETRY);
-        let mut expiries = self.expiries.values();
-        expiries.any(|expiry| expiry.ending || expiry.until < now + left_when_late)
+        let mut recent = self
+            .expiries
+            .values()
+            .filter(|it| now < it.until + RETENTION);
+        recent.any(|expiry| expiry.ending || expiry.until < now + left_when_late)
     }
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
@@ -193,7 +221,7 @@ impl Sessions {
             // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };
-        (known.until, known.may_retain) = (now + term_with_drift(), None);
+        (known.until, known.retention) = (now + term_with_drift(), None);
         self.count += 1;
         let renewal = Renewal((self.term << 32) | self.count);
         self.outputs.push_back(Output::Renewed { token, renewal });
@@ -262,9 +290,9 @@ mod tests {
         let session = SessionId(4);
         let mut expiries = Sessions::new(3, [session], Now::default());
         let at = |ms| Instant(0) + Duration::from_millis(ms);
-        let retainable = SortedSet::from_iter([session]);
+        let retainable = SortedMap::from_iter([(session, RETENTION)]);
         for ms in [100_000, 200_000] {
-            expiries.review(&retainable);
+            expiries.limit_retention(&retainable);
             assert_eq!(step(&mut expiries, ms, Input::Tick), []);
             assert!(expiries.retained(at(ms)).eq([session]));
             let outputs = step(&mut expiries, ms, Input::Renew { session, token: 1 });
@@ -272,7 +300,7 @@ mod tests {
             assert_eq!(expiries.retained(at(ms)).count(), 0);
         }
         for ms in [331_000, 332_000] {
-            expiries.review(&retainable);
+            expiries.limit_retention(&retainable);
             assert_eq!(
                 step(&mut expiries, ms, Input::Tick),
                 [Output::ProposeEnd(session)]
@@ -283,13 +311,13 @@ mod tests {
     #[test]
     fn contention_ends_retention_but_never_shortens_a_term() {
         let session = SessionId(4);
-        let retainable = SortedSet::from_iter([session]);
+        let retainable = SortedMap::from_iter([(session, RETENTION)]);
         for (contended_ms, end_ms) in [(5000, 10_100), (20_000, 20_000)] {
             let mut expiries = Sessions::new(3, [session], Now::default());
-            expiries.review(&retainable);
+            expiries.limit_retention(&retainable);
             assert_eq!(step(&mut expiries, contended_ms, Input::Tick), []);
-            expiries.review(&SortedSet::new());
-            expiries.review(&retainable);
+            expiries.limit_retention(&SortedMap::new());
+            expiries.limit_retention(&retainable);
             if contended_ms < end_ms {
                 assert_eq!(step(&mut expiries, 10_000, Input::Tick), []);
             }
@@ -297,6 +325,21 @@ mod tests {
                 step(&mut expiries, end_ms, Input::Renew { session, token: 1 }),
                 [Output::Over { token: 1 }, Output::ProposeEnd(session)]
             );
+        }
+    }
+
+    #[test]
+    fn a_demand_ends_only_an_absent_session_and_never_shortens_its_term() {
+        let session = SessionId(4);
+        let at = |ms| Instant(0) + Duration::from_millis(ms);
+        for (demand_ms, ends) in [(5000, false), (9000, true), (60_000, true)] {
+            let mut expiries = Sessions::new(3, [session], Now::default());
+            expiries.limit_retention(&SortedMap::from_iter([(session, RETENTION)]));
+            assert_eq!(expiries.absent(at(demand_ms)).count(), usize::from(ends));
+            expiries.demand(at(demand_ms), session);
+            assert_eq!(step(&mut expiries, 10_000, Input::Tick), []);
+            let outputs = step(&mut expiries, demand_ms.max(10_100), Input::Tick);
+            assert_eq!(outputs == [Output::ProposeEnd(session)], ends);
         }
     }
 

@@ -4,6 +4,7 @@
 //! Heartbeats are not replicated.
 
 mod clones;
+pub mod courtesy;
 mod groups;
 pub mod hosts;
 mod level;
@@ -95,6 +96,8 @@ pub struct MasterState {
     pub(crate) hosts: hosts::HostTable,
     /// The nodes that have tags.
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
+    /// The sessions whose mounts have no timeout.
+    patient: BTreeSet<SessionId>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
 }
@@ -194,6 +197,7 @@ impl MasterState {
             events: BTreeMap::new(),
             hosts: SortedMap::new(),
             tags: BTreeMap::new(),
+            patient: BTreeSet::new(),
             applying_at: None,
         }
     }
@@ -355,6 +359,7 @@ impl MasterState {
                 }
                 None => Reply::NotFound,
             },
+            Entry::SetPatient(session, is_on) => courtesy::set_patient(self, session, is_on),
             Entry::ForgetSession { session } => self.forget_session(session),
             Entry::Set { name, value } => self.set(name, value),
             Entry::Snapshot(entry) => snapshots::apply(self, entry),
@@ -377,6 +382,7 @@ impl MasterState {
             return Reply::InUse;
         }
         self.sessions.remove(&session);
+        self.patient.remove(&session);
         Reply::Done
     }
 
@@ -640,6 +646,7 @@ impl MasterState {
             .chain(claims.map(|(id, v)| Piece::Claim(*id, v.clone())))
             .chain(declarations.map(|(id, v)| Piece::Declaration(*id, v.clone())))
             .chain(sessions)
+            .chain(self.patient.iter().map(|id| Piece::Patient(*id)))
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
@@ -696,6 +703,7 @@ impl MasterState {
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Host(key, value) => drop(state.hosts.insert(key, value)),
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
+                Piece::Patient(id) => drop(state.patient.insert(id)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

@@ -304,9 +304,10 @@ fn operation(
             Some(kind) => acl::set(state, cx, *ino, kind, None),
             None => on_inode(state, *ino, |state| xattr::remove(state, cx, *ino, name)),
         },
-        MetaOp::SetLock { .. } | MetaOp::Unlock { .. } | MetaOp::ReturnLocks { .. } => {
-            locks(state, cx, command.session, op)
-        }
+        MetaOp::SetLock { .. }
+        | MetaOp::Unlock { .. }
+        | MetaOp::ReturnLocks { .. }
+        | MetaOp::ReclaimLocks { .. } => locks(state, cx, command.session, op),
         MetaOp::Content { ino, fence, change } => {
             change_content(state, command.session, *ino, change, |state| {
                 content::change(state, cx, *ino, *fence, change)
@@ -345,6 +346,7 @@ fn operation(
         }
         MetaOp::AdmitSession { session } => admit(state, *session),
         MetaOp::EndSession { session, unheard } => {
+            lock::note_end(state, *session, cx.time)?;
             session::end(state, *session, *unheard).and(done(MetaReply::Done))
         }
         MetaOp::EndSessions(ended) => lazy_ends::apply(state, ended).and(done(MetaReply::Done)),
@@ -451,6 +453,15 @@ fn locks(
             lock::return_delegation(state, *ino, to, (locks.as_deref(), *recalled), cx.time)?;
             done(MetaReply::Done)
         }
+        MetaOp::ReclaimLocks {
+            ino,
+            previous,
+            locks,
+            delegate,
+        } => on_inode(state, *ino, |state| {
+            let wanted = (locks.as_slice(), *delegate);
+            lock::reclaim(state, *ino, (session, previous), wanted, cx.time).map(Answer::Meta)
+        }),
         other => unreachable!("no operation on locks: {other:?}"),
     }
 }

@@ -30,6 +30,7 @@ mod clock;
 mod clone;
 mod compat;
 mod content;
+mod courtesy;
 mod data;
 mod data_result;
 mod deferred;

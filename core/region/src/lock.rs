@@ -16,16 +16,17 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::LOCKS_CONTENDED;
+use polyfs_schema::limits::{LOCKS_CONTENDED, LOCKS_MAX};
 use polyfs_schema::locks::{Delegation, HeldLock};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
 pub(crate) use polyfs_schema::records::{LockRecord as Record, Owner};
-use polyfs_schema::request::Answer;
+use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{LockOwner, LockRange};
 
+use super::courtesy::{self, Log};
 use super::{inode, record};
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 
@@ -108,16 +109,68 @@ pub(super) fn set(
     (wanted, delegate): (LockRange, Option<u64>),
     now: Timestamp,
 ) -> Result<Outcome, KvError> {
-    if inode::get(state, ino)?.is_none() {
+    let Some(inode) = inode::get(state, ino)? else {
         return Ok(Outcome::Replied(Err(FsError::NotFound)));
-    }
+    };
     let corrects_times = record::level(state)? >= Level::CLOCK_CORRECTION;
-    change(state, ino, |record| {
+    let mut log = Log::read(state, ino, &inode)?;
+    let outcome = change(state, ino, |record| {
         record
             .contended
             .take_if(|until| corrects_times && until.is_far_after(now + LOCKS_CONTENDED));
-        record.set(owner, wanted, delegate, now)
-    })
+        grant(record, &mut log, owner, (wanted, delegate), now)
+    })?;
+    log.write(state)?;
+    Ok(outcome)
+}
+
+/// Takes a lock in a record, and logs it for the sessions that may reclaim theirs.
+fn grant(
+    record: &mut Record,
+    log: &mut Log,
+    owner: Owner,
+    (wanted, delegate): (LockRange, Option<u64>),
+    now: Timestamp,
+) -> Outcome {
+    let delegate = delegate.filter(|_| log.allows_delegation(now));
+    let outcome = record.set(owner, wanted, delegate, now);
+    if outcome == Outcome::Replied(Ok(MetaReply::Done)) {
+        log.note_lock(wanted);
+    } else if matches!(outcome, Outcome::Replied(Ok(MetaReply::LocksGiven { .. }))) {
+        log.note_delegation();
+    }
+    outcome
+}
+
+/// Gives `session` all the locks that its mount held under one of the `previous` sessions, or none (P21).
+pub(super) fn reclaim(
+    state: &mut dyn Kv,
+    ino: Ino,
+    (session, previous): (SessionId, &[SessionId]),
+    (locks, delegate): (&[HeldLock<LockOwner>], Option<u64>),
+    now: Timestamp,
+) -> Result<Result<MetaReply, FsError>, KvError> {
+    let Some(inode) = inode::get(state, ino)? else {
+        return Ok(Err(FsError::NotFound));
+    };
+    let mut record = get(state, ino)?;
+    if previous.iter().any(|it| record.is_used_by(*it)) {
+        return Ok(Err(FsError::WouldBlock));
+    }
+    let mut log = Log::read(state, ino, &inode)?;
+    if locks.len() > LOCKS_MAX || !log.redeem(previous, locks.iter().map(|it| it.range)) {
+        return log.write(state).and(Ok(Err(FsError::Stale)));
+    }
+    let mut reply = MetaReply::Done;
+    for (index, lock) in locks.iter().enumerate() {
+        let wanted = (lock.range, delegate.filter(|_| index + 1 == locks.len()));
+        match grant(&mut record, &mut log, (session, lock.owner), wanted, now) {
+            Outcome::Replied(Ok(granted)) => reply = granted,
+            Outcome::Replied(Err(_)) | Outcome::Elsewhere(_) => return Ok(Err(FsError::Stale)),
+        }
+    }
+    put(state, &key::of_inode(Kind::Locks, ino), &record)?;
+    log.write(state).and(Ok(Ok(reply)))
 }
 
 /// Releases an owner's locks in a range.
@@ -145,6 +198,29 @@ pub(super) fn return_delegation(
     })
 }
 
+/// Lets the mount of a session that is about to end reclaim its locks (P21).
+pub(super) fn note_end(
+    state: &mut dyn Kv,
+    session: SessionId,
+    now: Timestamp,
+) -> Result<(), KvError> {
+    if record::level(state)? < Level::COURTESY {
+        return Ok(());
+    }
+    let (from, to) = key::all_of(Kind::Locks);
+    for (key, value) in state.scan(&from, &to, usize::MAX)? {
+        if Record::from_stored(&value)?.is_used_by(session)
+            && let Some(ino) = key::number(&key, 0).map(Ino)
+            && let Some(inode) = inode::get(state, ino)?
+        {
+            let mut log = Log::read(state, ino, &inode)?;
+            log.note_end(session, now);
+            log.write(state)?;
+        }
+    }
+    Ok(())
+}
+
 /// Releases the locks and delegations of an ended session.
 pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     let (from, to) = key::all_of(Kind::Locks);
@@ -161,5 +237,6 @@ pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(),
 
 /// Removes the locks of a freed inode.
 pub(super) fn drop_all(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
+    courtesy::drop_log(state, ino)?;
     state.delete(&key::of_inode(Kind::Locks, ino))
 }

@@ -94,6 +94,14 @@ pub(super) fn note_volume(
     }
 }
 
+/// The volume that a live session has reported.
+pub(super) fn volume(state: &dyn KvRead, session: SessionId) -> Result<Option<VolumeId>, KvError> {
+    Ok(match life(state, session)? {
+        Some(Life::SeenIn(volume)) => Some(volume),
+        Some(Life::Seen | Life::Over | Life::OverFrom(_)) | None => None,
+    })
+}
+
 /// Records that the leader may grant leases to a session.
 pub(super) fn admit(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     if status(state, session)? == Status::New {

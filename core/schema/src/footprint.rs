@@ -293,6 +293,9 @@ impl MetaOp {
             Self::ReturnLocks { ino, locks, .. } => {
                 Footprint::locking(*ino, locks.iter().flatten().map(|held| held.range.kind))
             }
+            Self::ReclaimLocks { ino, locks, .. } => {
+                Footprint { level: Level::COURTESY, ..Footprint::locking(*ino, locks.iter().map(|held| held.range.kind)) }
+            }
             // An inode without links is never cached, so freeing it recalls nothing.
             Self::NotOpen { inos } => Footprint::reading(inos.clone(), Access::Read),
             Self::NotOpenIn { inos, .. } => {

@@ -114,6 +114,8 @@ impl Level {
     pub const TYPED_REASONS: Self = Self(10);
     /// A heartbeat carries its optional parts as extensions.
     pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
+    /// An absent mount keeps its session and its locks until another needs them.
+    pub const COURTESY: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -33,6 +33,16 @@ pub struct Delegation {
     pub grant: u64,
 }
 
+impl LockRange {
+    /// Whether two owners cannot hold these locks at the same time.
+    #[must_use]
+    pub fn conflicts_with(self, other: Self) -> bool {
+        self.start <= other.end
+            && other.start <= self.end
+            && (self.kind == LockKind::Exclusive || other.kind == LockKind::Exclusive)
+    }
+}
+
 impl<O> Default for Locks<O> {
     fn default() -> Self {
         Self(Vec::new())
@@ -71,12 +81,8 @@ impl<O: Copy + Eq> Locks<O> {
     /// The first lock of another owner that conflicts with `wanted`.
     #[must_use]
     pub fn in_the_way(&self, owner: O, wanted: LockRange) -> Option<LockRange> {
-        let found = self.0.iter().filter(|held| {
-            held.owner != owner
-                && held.range.start <= wanted.end
-                && wanted.start <= held.range.end
-                && (held.range.kind == LockKind::Exclusive || wanted.kind == LockKind::Exclusive)
-        });
+        let others = self.0.iter().filter(|held| held.owner != owner);
+        let found = others.filter(|held| held.range.conflicts_with(wanted));
         found.map(|held| held.range).min_by_key(|range| range.start)
     }
 

@@ -293,6 +293,8 @@ pub enum Entry {
     Pool(VolumeId, super::pool::PoolEntry),
     /// Like [`Self::SetDead`], but its event names an admin command as the cause. Level 10.
     MarkDead(NodeId),
+    /// Records whether a session's mount has no timeout. Level 10.
+    SetPatient(SessionId, bool),
 }
 
 impl Entry {

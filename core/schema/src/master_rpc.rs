@@ -89,6 +89,13 @@ pub enum MasterRequest {
     },
     /// [`Self::Status`], whose response is [`MasterReply::TypedStatus`]. Level 10.
     TypedStatus,
+    /// Reports whether a session's mount waits without a timeout, so that the master retains it for longer (P21). Level 10.
+    SetPatient {
+        /// The sender's session.
+        session: SessionId,
+        /// Whether the mount has no timeout.
+        is_patient: bool,
+    },
 }
 
 impl MasterRequest {
@@ -192,4 +199,6 @@ pub enum MasterReply {
     },
     /// The cluster's status with an empty `why`, and the reasons that replace it. Level 10.
     TypedStatus(ClusterStatus, Vec<CodedReason>),
+    /// The response to [`MasterRequest::SetPatient`]. Level 10.
+    PatientSet,
 }

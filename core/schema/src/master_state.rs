@@ -181,6 +181,8 @@ pub enum Piece {
     Claim(VolumeId, super::volume::claim::Claim),
     /// A volume's declared options, if it has any. Level 10.
     Declaration(VolumeId, super::volume::declaration::Declaration),
+    /// A session whose mount has no timeout. Level 10.
+    Patient(SessionId),
 }
 
 impl Group {

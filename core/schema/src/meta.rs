@@ -234,6 +234,15 @@ pub enum MetaOp {
     /// Records the ends of sessions that the nodes already refuse. A metadata region skips those that have used it (P18).
     /// Level 9.
     EndSessions(super::session_ends::SessionSet),
+    /// Takes again all the locks that the sender held on a file under one of its `previous` sessions, or none (P21). It
+    /// fails with `WouldBlock` until the region has recorded that session's end, and with `Stale` if the locks are lost.
+    /// `delegate` is as in [`Self::SetLock`]. Level 10.
+    ReclaimLocks {
+        ino: Ino,
+        previous: Vec<SessionId>,
+        locks: Vec<HeldLock<LockOwner>>,
+        delegate: Option<u64>,
+    },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

@@ -17,7 +17,7 @@ use super::place::{Ino, Salt};
 use super::request::Answer;
 use super::time::Timestamp;
 use super::txn::{Step, TxnId};
-use super::vfs::LockOwner;
+use super::vfs::{LockOwner, LockRange};
 
 /// A stored inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +133,22 @@ pub struct LockRecord {
     pub delegated: Option<Delegation>,
     /// After contention, the locks are not delegated until this time.
     pub contended: Option<Timestamp>,
+}
+
+/// What has happened to an inode's locks since a session ended that held some, oldest first (P21). Level 10.
+pub type CourtesyLog = alloc::vec::Vec<CourtesyEvent>;
+
+/// An entry of a [`CourtesyLog`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CourtesyEvent {
+    /// A session with locks or the delegation ended, while the file had this content number.
+    Ended {
+        session: SessionId,
+        content: u64,
+        at: Timestamp,
+    },
+    /// A lock was granted.
+    Locked(LockRange),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -63,6 +63,7 @@ stored! {
     super::feed::LoggedChange => "change record",
     super::feed::WritingMark => "writing mark",
     records::OpenTail => "open tail",
+    records::CourtesyLog => "courtesy log",
     super::open_tail::TailEnd => "tail end",
     txn::TxnRecord => "transaction",
     split::Split => "split",

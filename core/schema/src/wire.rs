@@ -287,6 +287,8 @@ pub enum Call<R: RaftTypes> {
     /// A node's heartbeat to the master, with its [optional parts](super::heartbeat_extras). It replaces the other heartbeats
     /// from level 10.
     ExtendedHeartbeat(Heartbeat, super::extensions::Extensions),
+    /// From the master to every node: the retained sessions whose mounts are absent (P21). Level 10.
+    AbsentSessions(super::session_ends::SessionSet),
 }
 
 /// A node's cached view of the cluster.
@@ -362,4 +364,6 @@ pub enum Reply<R: RaftTypes> {
     EndedSessions(super::session_ends::SessionSet),
     /// The response to [`Call::Stale`].
     Stale(alloc::boxed::Box<super::stale::StaleReply>),
+    /// The response to [`Call::AbsentSessions`]: those that another client has had to wait for.
+    DemandedSessions(Vec<SessionId>),
 }

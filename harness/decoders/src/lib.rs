@@ -121,6 +121,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<(u64, Vec<(u32, u64, polyfs_schema::snapshot::Era)>)>("tail clears"),
     Decoder::of::<records::OpenTail>("open tail"),
     Decoder::of::<polyfs_schema::open_tail::TailEnd>("tail end"),
+    Decoder::of::<records::CourtesyLog>("courtesy log"),
 ];
 
 /// All of them.

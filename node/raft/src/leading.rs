@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use polyfs_region::leader::port::{Input, Output, Token};
+use polyfs_region::leader::port::{AbsentSessions, Input, Output, Token};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
@@ -30,6 +30,8 @@ pub trait Leading: Send {
     fn set_disk_full(&mut self, _is_full: bool) {}
     /// Sets where quotas are looked up.
     fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
+    /// Sets where absent sessions are looked up and demanded.
+    fn set_absent_sessions(&mut self, _source: Arc<dyn AbsentSessions>) {}
     /// Whether the group's state has changed so that a new state machine must replace this one.
     ///
     /// # Errors

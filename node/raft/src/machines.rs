@@ -104,6 +104,13 @@ impl Leading for Leader {
         Self::set_quotas(self, source);
     }
 
+    fn set_absent_sessions(
+        &mut self,
+        source: Arc<dyn polyfs_region::leader::port::AbsentSessions>,
+    ) {
+        Self::set_absent_sessions(self, source);
+    }
+
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
     }
@@ -283,6 +290,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Pool(id, _) => (0x57, id.0.to_be_bytes().to_vec()),
         Piece::Clone(id, _) => (0x1c, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
+        Piece::Patient(id) => (0x3d, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Token(key, _) => (0x10, key.0.to_vec()),
         Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),

@@ -47,6 +47,7 @@ impl TokenCall {
             Call::Master(
                 MasterRequest::Renew { .. }
                 | MasterRequest::RenewWithSettings { .. }
+                | MasterRequest::SetPatient { .. }
                 | MasterRequest::CloseSession { .. },
             ) => Reply::Master(MasterReply::SessionOver),
             _ => Reply::Refused(Refused::NotYours),

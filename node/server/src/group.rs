@@ -541,6 +541,7 @@ impl<R: Runtime> Driver<R> {
                 Ok(mut leading) => {
                     if let Some(leading) = &mut leading {
                         leading.set_quotas(self.quotas.clone());
+                        leading.set_absent_sessions(self.gate.fence());
                         if term != self.term {
                             self.gate.begin_term(&self.links);
                         }

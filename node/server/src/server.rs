@@ -304,6 +304,7 @@ impl<R: Runtime> Server<R> {
             | Call::SealPlan(_)
             | Call::FenceSessions { .. }
             | Call::EndedSessions { .. }
+            | Call::AbsentSessions(_)
             | Call::EndSessions { .. } => {
                 self.cluster_call(from, id, body, &payload);
             }
@@ -368,6 +369,10 @@ impl<R: Runtime> Server<R> {
                 let reply =
                     async move { Reply::SessionsFenced(all.fence_sessions(&ended, &groups).await) };
                 return self.reply_later(from, id, reply);
+            }
+            Call::AbsentSessions(absent) => {
+                let (parts, now) = (&self.node.parts, self.node.parts.context.runtime().now());
+                Reply::DemandedSessions(parts.groups.fence().exchange_absent(now.mono, absent))
             }
             Call::EndedSessions { may_forward } => {
                 let master = Arc::clone(self.node.parts.master.leader());

@@ -2,20 +2,26 @@
 //!
 //! The set is not stored. Each new leadership takes a ticket, and trusts the set only once the master has responded to a
 //! request that was sent after that. Followers trust it for reads of tokens under a lease, which a revocation waits out.
+//!
+//! The node also knows the sessions that end as soon as one of its regions demands it (P21).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_master::session_ends::TOKEN_READ_LEASE;
 use polyfs_net::notify::Notify;
+use polyfs_region::leader::port::AbsentSessions;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::time::Instant;
 
 /// The lease is renewed for this long after a token's last request.
 const RENEWED_FOR: Duration = Duration::from_secs(60);
+/// A session counts as absent for this long after the master last named it. That covers the time until its end is known here.
+const ABSENT_FOR: Duration = Duration::from_secs(3);
 
 /// Orders the starts of a node's leaderships and its requests to the master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +45,32 @@ struct State {
     /// Until when the lease is renewed.
     lease_wanted: Instant,
     waiting: Vec<(Ticket, oneshot::Sender<()>)>,
+    /// The master's recent reports of absent sessions, by the time at which they expire.
+    absent: SortedMap<Instant, SessionSet>,
+    /// The demands that the master has yet to collect.
+    demanded: SortedSet<SessionId>,
+}
+
+impl std::fmt::Debug for SessionFence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SessionFence").finish_non_exhaustive()
+    }
+}
+
+impl AbsentSessions for SessionFence {
+    fn is_absent(&self, now: Instant, session: SessionId) -> bool {
+        let state = self.state.lock();
+        let mut reports = state.absent.iter();
+        state.ended.contains(session)
+            || reports.any(|(until, it)| now < *until && it.contains(session))
+    }
+
+    fn demand(&self, session: SessionId) {
+        let mut state = self.state.lock();
+        if !state.ended.contains(session) {
+            state.demanded.insert(session);
+        }
+    }
 }
 
 impl SessionFence {
@@ -58,6 +90,14 @@ impl SessionFence {
         if all != *state.ended {
             state.ended = Arc::new(all);
         }
+    }
+
+    /// Takes the master's report of absent sessions. Returns those that were demanded since its last one.
+    pub(crate) fn exchange_absent(&self, now: Instant, absent: SessionSet) -> Vec<SessionId> {
+        let mut state = self.state.lock();
+        state.absent.retain(|until, _| now < *until);
+        state.absent.insert(now + ABSENT_FOR, absent);
+        std::mem::take(&mut state.demanded).into_iter().collect()
     }
 
     /// Takes the master's response to a request that was sent at this time.

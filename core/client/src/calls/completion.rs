@@ -138,11 +138,18 @@ pub(crate) fn finish(
     {
         prefetch::on_absent_name(&mut parts.content_context(), (*dir, *salt, name), route);
     }
-    if let RequestBody::MetaOp(MetaOp::SetLock {
-        ino,
-        delegate: Some(number),
-        ..
-    }) = retired.body
+    if let RequestBody::MetaOp(
+        MetaOp::SetLock {
+            ino,
+            delegate: Some(number),
+            ..
+        }
+        | MetaOp::ReclaimLocks {
+            ino,
+            delegate: Some(number),
+            ..
+        },
+    ) = retired.body
     {
         locking::on_delegation_response(parts, ino, number, &answer);
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaOp, RequestBody};
-use polyfs_schema::vfs::{Call, LockOwner, Outcome};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, Outcome};
 
 use super::runner;
 use crate::content::replies;
@@ -128,6 +128,9 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             }
             parts.locks.begin_lock(id, ino, owner, lock);
             parts.files.note_lock_use(ino);
+            if lock.kind == LockKind::Shared && parts.locks.converts_lock(id) {
+                parts.files.note_unlock(ino);
+            }
             count_lock_call(parts, ino);
             runner::start_call(parts, id, LockCall::set(ino, owner, lock, wait));
             if parts.unmount != Unmount::No {
@@ -142,6 +145,7 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             end,
         } => {
             parts.locks.record_unlock((ino, owner), start, end);
+            parts.files.note_unlock(ino);
             parts.requests.try_parked();
             count_lock_call(parts, ino);
             runner::start_call(parts, id, LockCall::unlock(ino, owner, start, end));
@@ -192,6 +196,7 @@ pub(super) fn unlock_all(
     owner: LockOwner,
 ) {
     parts.locks.begin_release(ino, owner);
+    parts.files.note_unlock(ino);
     if parts.interrupts.needs_locks(ino, owner) {
         return parts.interrupts.free_locks_later(call, ino, owner);
     }
@@ -222,7 +227,7 @@ pub(crate) fn fail_lock_waits(parts: &mut Parts, error: FsError) {
 /// Sends the next request that reclaims a file's locks.
 pub(crate) fn reclaim_next(parts: &mut Parts, ino: Ino) {
     if let Some(reclaim) = &mut parts.locks.reclaim
-        && let Some(op) = reclaim.next_request(ino)
+        && let Some(op) = reclaim.next_request(ino, &mut parts.locks.delegations)
     {
         let (owner, body) = (Owner::Reclaim(ino), RequestBody::MetaOp(op));
         send::submit(&mut parts.request_context(), owner, body, Bytes::new());

@@ -129,6 +129,7 @@ pub(crate) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, route: Option<
         delegations: &mut parts.locks.delegations,
         now: parts.env.now.mono,
         deadlines: &parts.env.deadlines,
+        is_reclaiming: parts.locks.reclaim.is_some(),
         session_valid: parts.session.is_valid(parts.env.now.mono),
         answered: route.as_ref().map(|route| route.places),
     };
@@ -435,11 +436,11 @@ pub(crate) fn on_orphan_query(parts: &mut Parts, inos: Vec<Ino>) {
     report_orphans(parts);
 }
 
-/// Names an exclusive writer's volume to its regions. Its session outlives a crash by minutes (P16), for which they would
-/// otherwise keep the deleted files of all volumes.
+/// Names the volume of an exclusive writer, or of a mount without a timeout, to its regions. While its session is retained (P21),
+/// they would otherwise keep the deleted files of all volumes, or demand its end.
 pub(crate) fn report_volume(parts: &mut Parts) {
     if let Some(volume) = parts.env.volume
-        && parts.session.is_sole_writer(&parts.env) == Some(true)
+        && (parts.session.is_sole_writer(&parts.env) == Some(true) || parts.session.is_patient())
         && parts.env.level >= Level::WRITER_VOLUME_REPORTS
         && parts.unmount == Unmount::No
         && !planted!("retained_writer_keeps_all_orphans")

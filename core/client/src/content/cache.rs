@@ -480,6 +480,13 @@ impl ContentCache {
         }
     }
 
+    /// A lock on the file is being released or weakened. It may have guarded the writes so far.
+    pub(crate) fn note_unlock(&mut self, ino: Ino) {
+        if let Some(file) = self.by_ino.get_mut(&ino) {
+            file.last_unlocked_write = file.back.last_data_write;
+        }
+    }
+
     /// The paths of files with buffered writes, relative to the mount point.
     pub(crate) fn unsaved_paths(&self, metadata: &MetadataCache) -> Vec<Vec<u8>> {
         let unsaved = self.by_ino.iter().filter(|(_, file)| file.has_bytes());

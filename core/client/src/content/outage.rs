@@ -40,10 +40,12 @@ pub(super) fn resolve_takeover(cx: &mut ContentContext<'_>, ino: Ino, changed_el
     if changed_elsewhere || !file.has_bytes() || planted!("takeover_discards") {
         discard_dirty(cx, ino, FsError::Io, LossCause::Conflict);
     } else if file.uses_locks
+        && file.last_unlocked_write > file.back.committed
         && !file.is_finished_append()
+        && cx.locks.delegations.held_grant(ino).is_none()
         && cx.session.is_sole_writer(cx.env) != Some(true)
     {
-        // A reader may hold the lock now, and be about to write on the basis of what it read.
+        // Another mount may hold the released lock now, and be about to write on the basis of what it read.
         discard_dirty(cx, ino, FsError::Io, LossCause::Locks);
     } else {
         replies::report_late(cx.metadata, cx.env, ino);

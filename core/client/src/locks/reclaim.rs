@@ -1,19 +1,26 @@
-//! The progress of an exclusive volume's writer in taking its locks again under a new session (P16).
+//! A mount's progress in taking its locks again under a new session (P21).
 //!
-//! Each file has one request in flight. A file regains all of its locks or none.
+//! Each file has one request in flight, and regains all of its locks or none. Below level 10 the regions cannot tell whether
+//! another mount had a lock meanwhile, so only the writer of an exclusive volume reclaims, with ordinary lock requests.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::locks::HeldLock;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp};
 use polyfs_schema::vfs::{LockOwner, LockRange};
 
+use super::delegations::Delegations;
+
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A conflict does not name its holder, which is the mount's own previous session until the region has recorded its end.
+/// The most sessions that a request names. More end during one reclaim only if a region is unavailable throughout.
+const PREVIOUS_MAX: usize = 64;
+/// Below level 10, a conflict does not name its holder, which is the mount's own previous session until the region has recorded its end.
 /// Attempts are counted rather than time, so that another outage does not use them up.
 const REFUSALS_MAX: u32 = 50;
 
@@ -26,26 +33,42 @@ struct File {
     is_in_flight: bool,
 }
 
-/// The locks to reclaim. The default has not started: it waits for the new session.
+/// The locks to reclaim. The default is that of a cluster below level 10, before the new session is confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
+    /// The sessions that have ended since the mount last had all its locks. Empty below level 10.
+    previous: Vec<SessionId>,
     is_started: bool,
     pending: SortedMap<Ino, File>,
-    /// The files on which another mount holds a conflicting lock.
+    /// The files whose locks another mount has taken.
     lost: SortedSet<Ino>,
 }
 
 impl Reclaim {
-    pub(crate) fn start(held: impl Iterator<Item = (Ino, LockOwner, LockRange)>) -> Self {
-        let mut reclaim = Self {
-            is_started: true,
+    /// The reclaim after the end of a session, which may have interrupted an `earlier` one.
+    pub(crate) fn after(ended: SessionId, earlier: Option<Self>) -> Self {
+        let mut previous = earlier.map(|it| it.previous).unwrap_or_default();
+        if previous.len() == PREVIOUS_MAX {
+            previous.remove(PREVIOUS_MAX / 2);
+        }
+        previous.push(ended);
+        Self {
+            previous,
             ..Self::default()
-        };
+        }
+    }
+
+    /// Whether the regions check the locks, so that the mount need not be the sole writer.
+    pub(crate) const fn is_checked(&self) -> bool {
+        !self.previous.is_empty()
+    }
+
+    pub(crate) fn start(&mut self, held: impl Iterator<Item = (Ino, LockOwner, LockRange)>) {
+        self.is_started = true;
         for (ino, owner, lock) in held {
-            let file = reclaim.pending.entry(ino).or_default();
+            let file = self.pending.entry(ino).or_default();
             file.locks.push((owner, lock));
         }
-        reclaim
     }
 
     pub(crate) const fn is_started(&self) -> bool {
@@ -61,9 +84,24 @@ impl Reclaim {
     }
 
     /// The file's next request, unless one is in flight.
-    pub(crate) fn next_request(&mut self, ino: Ino) -> Option<MetaOp> {
+    pub(crate) fn next_request(
+        &mut self,
+        ino: Ino,
+        delegations: &mut Delegations,
+    ) -> Option<MetaOp> {
         let file = self.pending.get_mut(&ino).filter(|it| !it.is_in_flight)?;
         file.is_in_flight = true;
+        if !self.previous.is_empty() {
+            let locks = file.locks.iter();
+            return Some(MetaOp::ReclaimLocks {
+                ino,
+                previous: self.previous.clone(),
+                locks: locks
+                    .map(|&(owner, range)| HeldLock { owner, range })
+                    .collect(),
+                delegate: delegations.request(ino),
+            });
+        }
         if self.lost.contains(&ino) {
             let (owner, LockRange { start, end, .. }) = file.locks[file.granted - 1];
             return Some(MetaOp::Unlock {
@@ -86,10 +124,16 @@ impl Reclaim {
     pub(crate) fn on_response(&mut self, ino: Ino, answer: &Answer) -> Option<Duration> {
         let file = self.pending.get_mut(&ino)?;
         file.is_in_flight = false;
-        if self.lost.contains(&ino) {
+        // No other mount can lock a file that was freed.
+        let is_granted = matches!(answer, Answer::Meta(Ok(_) | Err(FsError::NotFound)));
+        if !self.previous.is_empty() {
+            if *answer == Answer::Meta(Err(FsError::WouldBlock)) {
+                return Some(RETRY_INTERVAL);
+            }
+            self.lost.extend((!is_granted).then_some(ino));
+        } else if self.lost.contains(&ino) {
             file.granted -= 1;
-        } else if matches!(answer, Answer::Meta(Ok(_) | Err(FsError::NotFound))) {
-            // No other mount can lock a file that was freed.
+        } else if is_granted {
             file.granted += 1;
         } else if file.refusals < REFUSALS_MAX {
             file.refusals += 1;

@@ -372,6 +372,7 @@ impl Mount {
                         | MasterRequest::Join(_)
                         | MasterRequest::OpenWriter(_)
                         | MasterRequest::RenewWithSettings { .. }
+                        | MasterRequest::SetPatient { .. }
                         | MasterRequest::MapSince { .. }
                         | MasterRequest::Operator(_) => MasterReply::Renewed {
                             renewal: Renewal(1),

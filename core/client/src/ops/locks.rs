@@ -105,7 +105,10 @@ impl LockCall {
                 ino,
                 owner,
                 lock,
-                delegate: cx.delegations.request(ino),
+                delegate: match cx.is_reclaiming {
+                    true => None,
+                    false => cx.delegations.request(ino),
+                },
             }),
             Want::Test(lock) => RequestBody::MetaQuery(MetaQuery::TestLock { ino, owner, lock }),
             Want::Unlock(start, end) => RequestBody::MetaOp(MetaOp::Unlock {

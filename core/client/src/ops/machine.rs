@@ -81,6 +81,8 @@ pub(crate) struct OpContext<'a> {
     pub(crate) delegations: &'a mut Delegations,
     pub(crate) now: Instant,
     pub(crate) deadlines: &'a Deadlines,
+    /// Requests wait for the reclaim of locks, which asks for their delegations.
+    pub(crate) is_reclaiming: bool,
     /// The session cannot have expired.
     pub(crate) session_valid: bool,
     /// The range of the region that sent the response.

@@ -232,6 +232,9 @@ pub(super) fn wants_lease(body: &RequestBody) -> bool {
             MetaOp::SetLock {
                 delegate: Some(_),
                 ..
+            } | MetaOp::ReclaimLocks {
+                delegate: Some(_),
+                ..
             } | MetaOp::Deferred(DeferredOp::AcquireAhead { .. })
         )
     ) || matches!(body, RequestBody::MetaOp(op) if op.footprint().is_cached())

@@ -131,6 +131,11 @@ impl Requests {
             .unwrap_or_default()
     }
 
+    /// The open requests that reclaim locks.
+    pub(crate) fn of_reclaim(&self) -> Vec<RequestId> {
+        self.matching(|it| matches!(it.owner, Owner::Reclaim(_)))
+    }
+
     /// The open requests that take or release a lock.
     pub(crate) fn lock_changes(&self) -> Vec<RequestId> {
         self.matching(|it| {

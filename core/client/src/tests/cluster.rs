@@ -223,6 +223,7 @@ impl Cluster {
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }
+            | MasterRequest::SetPatient { .. }
             | MasterRequest::MapSince { .. }
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }

@@ -1,4 +1,4 @@
-//! Locks that are lost with a session: their holders get errors (P8).
+//! Locks that are lost with a session, as all are below level 10: their holders get errors (P8).
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -1,4 +1,4 @@
-//! The writer of an exclusive volume keeps its locks when its session ends (P16).
+//! Below level 10, the writer of an exclusive volume keeps its locks when its session ends (P21).
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -9,7 +9,6 @@ mod tests;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedSet;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
@@ -20,6 +19,7 @@ use polyfs_schema::volume::{
 use polyfs_schema::writer::{OpenWriter, WriterEpoch, WriterRefusal};
 
 use super::{MasterState, Session, tokens};
+pub use crate::compat::retainable;
 use crate::entry::Reply;
 
 /// What a request says about its mount's epoch.
@@ -72,26 +72,6 @@ pub fn is_exclusive(state: &MasterState, volume: VolumeId) -> bool {
 pub fn live(state: &MasterState, volume: VolumeId) -> impl Iterator<Item = SessionId> {
     let live = writable(state, volume).filter(|(_, session)| !session.ended);
     live.map(|(id, _)| id)
-}
-
-/// The sessions that may be [retained](crate::sessions): the writers of exclusive volumes that have no other session and are
-/// not `contended`. A reader could be waiting for the writer's locks or directory leases, which the master cannot see.
-#[must_use]
-pub fn retainable(state: &MasterState, contended: &[VolumeId]) -> SortedSet<SessionId> {
-    let open = || {
-        state
-            .sessions
-            .iter()
-            .filter(|(_, it)| !it.ended && is_exclusive(state, it.volume))
-    };
-    let mut seen = SortedSet::from_iter(contended.iter().copied());
-    let volumes = open().map(|(_, it)| it.volume);
-    let shared = SortedSet::from_iter(volumes.filter(|volume| !seen.insert(*volume)));
-    open()
-        .filter(|(_, it)| !it.read_only)
-        .filter(|(_, it)| !shared.contains(&it.volume) || planted!("contended_session_retained"))
-        .map(|(id, _)| *id)
-        .collect()
 }
 
 /// The volume that must have no session for `request` to succeed.

@@ -272,6 +272,7 @@ impl Auditor {
             | Kind::SealCounters
             | Kind::TailClears
             | Kind::OpenTail
+            | Kind::Courtesy
             | Kind::LostRanges
             | Kind::LastTailClear
             | Kind::TailEnd

@@ -122,6 +122,9 @@ pub(super) fn recall(env: &mut Env, (ino, want): Delegated, holder: Delegation) 
         counted: LeaseKind::Shared,
     };
     let session = holder.session;
+    if want != RecallKind::LockFreed {
+        env.demand_all(&[session]);
+    }
     env.emit(Output::Recall { session, recall });
 }
 

@@ -305,7 +305,7 @@ fn trust_new_files(
 }
 
 /// `None` while the volume's quota is unknown.
-fn has_space(env: &Env, quota: &QuotaGate, volume: VolumeId) -> Option<bool> {
+pub(super) fn has_space(env: &Env, quota: &QuotaGate, volume: VolumeId) -> Option<bool> {
     match quota.allowance(volume) {
         _ if env.is_disk_full => Some(false),
         Allowance::Unlimited => Some(true),

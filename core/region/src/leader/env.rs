@@ -1,6 +1,7 @@
 //! What every component of a leader uses: its identity, the time, its outstanding jobs and its output queues.
 
 use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -22,7 +23,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::pending::{Job, Query};
-use super::port::{Asker, Output, Token};
+use super::port::{AbsentSessions, Asker, Output, Token};
 use crate::clock;
 
 /// The refusal of a leader that may have been deposed and does not know its successor.
@@ -56,6 +57,7 @@ pub(super) struct Env {
     /// The longest round trip to another replica.
     pub(super) round_trip: Duration,
     pub(super) is_disk_full: bool,
+    pub(super) absent: Option<Arc<dyn AbsentSessions>>,
     /// At the last request of a mount whose clock was far ahead of this leader's, the region's clock was too.
     is_clock_behind: bool,
     jobs: SortedMap<Token, Job>,
@@ -84,6 +86,7 @@ impl Env {
             position: None,
             round_trip: Duration::ZERO,
             is_disk_full: false,
+            absent: None,
             is_clock_behind: false,
             jobs: SortedMap::new(),
             last_token: Token(0),
@@ -97,6 +100,20 @@ impl Env {
     pub(super) const fn leadership(&self) -> Leadership {
         let Config { group, term, .. } = self.config;
         Leadership { group, term }
+    }
+
+    /// Demands the end of these sessions, if there are some and all are absent. Returns whether it did.
+    pub(super) fn demand_all(&self, sessions: &[SessionId]) -> bool {
+        let Some(source) = self.absent.as_ref().filter(|_| !sessions.is_empty()) else {
+            return false;
+        };
+        let are_absent = sessions
+            .iter()
+            .all(|it| source.is_absent(self.now.mono, *it));
+        for session in sessions.iter().filter(|_| are_absent) {
+            source.demand(*session);
+        }
+        are_absent
     }
 
     pub(super) fn random_below(&mut self, bound: u64) -> u64 {

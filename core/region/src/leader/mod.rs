@@ -11,12 +11,13 @@
 //! | `restricted`, `admission`, `participant` | checking and routing a request |
 //! | `completion`, `queries`, `intents`, `replies`, `operations` | a request from its start to its response |
 //! | `parts` | holds the components of the next layer |
-//! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `quota` | the state of requests that wait |
+//! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `absences`, `quota` | the state of requests that wait |
 //! | `prefetch`, `snapshot_reads`, `feed`, `copy`, `view_grants` | special requests; the views in a response |
 //! | `leases` | content leases, takeovers and failover |
 //! | `changes`, `views`, `sessions` | proposals that wait for view recalls; the holders of views; renewal numbers |
 //! | `env`, `pending`, `transaction`, `port` | time, settings, outstanding jobs and output |
 
+mod absences;
 mod admission;
 mod blocked;
 mod changes;
@@ -73,7 +74,7 @@ use self::env::Env;
 use self::leases::context::LeaseParts;
 use self::parts::Parts;
 use self::pending::Job;
-use self::port::{Input, Output, Token};
+use self::port::{AbsentSessions, Input, Output, Token};
 use self::reclaim::Reclaim;
 use crate::{lazy_ends, record};
 
@@ -139,6 +140,11 @@ impl Leader {
     /// Enforces the quotas that `source` reports.
     pub fn set_quotas(&mut self, source: Arc<dyn QuotaSource>) {
         self.parts.quota.set_source(source);
+    }
+
+    /// Makes requests wait for the end of the sessions that `source` reports as absent, and demands those ends from it.
+    pub fn set_absent_sessions(&mut self, source: Arc<dyn AbsentSessions>) {
+        self.env.absent = Some(source);
     }
 
     /// Handles one input. `state` is the replica's applied state.

@@ -19,7 +19,7 @@ use super::parts::Parts;
 use super::pending::{Incoming, Job, Operation, Parked, Recipient};
 use super::port::Asker;
 use super::quota::Verdict;
-use super::{delegations, directories, spanning};
+use super::{absences, delegations, directories, spanning};
 use crate::{dir_lease, invalidation, slot};
 
 /// The lease that an operation requests on the file that it creates.
@@ -78,6 +78,12 @@ pub(super) fn start(
     if let Some((ino, holder)) = delegations::conflicting(cx.state, &operation)? {
         let job = Job::Operation(operation);
         parts.delegations.wait_for_locks(cx.env, ino, holder, job);
+        return Ok(());
+    }
+    if let CommandBody::Meta(op) = &operation.body
+        && absences::delay_operation(cx.env, cx.state, &operation.header, op)?
+    {
+        cx.env.refuse(asker, Refusal::Busy);
         return Ok(());
     }
     parts.directories.skip_contended(cx, &mut operation)?;

@@ -11,6 +11,7 @@ use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{Answer, Assertion, ChunkName, MetaQuery, Recall, Renewed, Request};
 use polyfs_schema::security::Rights;
+use polyfs_schema::time::Instant;
 use polyfs_schema::txn::{TxnReply, TxnRequest};
 
 /// The driver's ID of a request. Each gets exactly one response.
@@ -20,6 +21,14 @@ pub struct Asker(pub u64);
 /// The leader's ID of an action that it requested from its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
+
+/// What a leader's node knows about the sessions that the master retains (P21).
+pub trait AbsentSessions: core::fmt::Debug + Send + Sync {
+    /// Whether the session has ended, or lasts only until it is demanded.
+    fn is_absent(&self, now: Instant, session: SessionId) -> bool;
+    /// Asks the master to end an absent session.
+    fn demand(&self, session: SessionId);
+}
 
 /// An event for a leader.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use polyfs_schema::txn::{TxnReply, TxnRequest};
 use super::leases::context::LeaseContext;
 use super::parts::Parts;
 use super::pending::{Job, Operation, Query, Tentative};
-use super::{feed, intents, operations, prefetch, replies, snapshot_reads};
+use super::{absences, feed, intents, operations, prefetch, replies, snapshot_reads};
 use crate::query::{self, DataFound, Miss};
 
 pub(super) fn run(
@@ -57,6 +57,13 @@ fn run_meta(
     query: Query,
     asked: &MetaQuery,
 ) -> Result<(), KvError> {
+    if let MetaQuery::TestLock { ino, owner, lock } = asked {
+        let holders = absences::conflicting(cx.state, *ino, (query.session(), *owner), *lock)?;
+        if cx.env.demand_all(&holders) {
+            cx.env.refuse(query.asker, Refusal::Busy);
+            return Ok(());
+        }
+    }
     let mut unchecked = Vec::new();
     let mut reply = loop {
         match query::meta(cx.state, asked, &unchecked, query.session())? {

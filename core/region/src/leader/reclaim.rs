@@ -22,9 +22,10 @@ use super::leases::context::LeaseContext;
 use super::parts::Parts;
 use super::pending::Job;
 use super::port::Output;
+use super::quota::QuotaGate;
 use super::steady_clock::SteadyClock;
-use super::{feed, intents, transaction};
-use crate::{garbage, intent, orphan};
+use super::{directories, feed, intents, transaction};
+use crate::{garbage, intent, orphan, session};
 
 /// The time between steps.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -80,7 +81,7 @@ impl Reclaim {
         feed::review(cx, is_clock_steady)?;
         parts.coordinator.recover(cx.env, cx.state)?;
         resolve_old_intents(parts, cx)?;
-        self.check_orphans(cx.env, cx.state)
+        self.check_orphans(cx.env, cx.state, &parts.quota)
     }
 
     fn delete_garbage(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
@@ -114,7 +115,12 @@ impl Reclaim {
         }
     }
 
-    fn check_orphans(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
+    fn check_orphans(
+        &mut self,
+        env: &mut Env,
+        state: &dyn KvRead,
+        quota: &QuotaGate,
+    ) -> Result<(), KvError> {
         let mut by_session: SortedMap<SessionId, Vec<Ino>> = SortedMap::new();
         let orphans = orphan::list_after(state, self.orphan_cursor, ORPHANS_PER_STEP)?;
         let is_last_page = orphans.len() < ORPHANS_PER_STEP;
@@ -128,6 +134,11 @@ impl Reclaim {
             }
         }
         for (session, inos) in by_session {
+            // An absent mount keeps only the files of its own volume, and only while there is space for them (P21).
+            let volume = session::volume(state, session)?;
+            if volume.is_none_or(|it| directories::has_space(env, quota, it) == Some(false)) {
+                env.demand_all(&[session]);
+            }
             env.emit(Output::AskOpen { session, inos });
         }
         Ok(())

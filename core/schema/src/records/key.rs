@@ -33,6 +33,7 @@
 //! | 0x1c | writing mark | place, ino, session | meta |
 //! | 0x1d | tail clears | place, ino, chunk number | meta |
 //! | 0x1e | open tail | place, ino | meta |
+//! | 0x1f | courtesy log | place, ino | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
@@ -91,6 +92,7 @@ pub enum Kind {
     Writing = 0x1c,
     TailClears = 0x1d,
     OpenTail = 0x1e,
+    Courtesy = 0x1f,
     Intent = 0x20,
     Txn = 0x21,
     Chunk = 0x30,

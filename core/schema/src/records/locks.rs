@@ -138,6 +138,12 @@ impl LockRecord {
         }
     }
 
+    /// Whether a session has a lock or the delegation.
+    pub fn is_used_by(&self, session: SessionId) -> bool {
+        self.delegated.is_some_and(|to| to.session == session)
+            || self.held.iter().any(|held| held.owner.0 == session)
+    }
+
     /// Releases the locks and the delegation of a session that has ended.
     pub fn drop_session(&mut self, session: SessionId) {
         self.held.retain(|held| held.owner.0 != session);

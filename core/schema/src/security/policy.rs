@@ -38,6 +38,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
             | MasterRequest::RenewWithSettings { session }
+            | MasterRequest::SetPatient { session, .. }
             | MasterRequest::CloseSession { session }
             | MasterRequest::Operator(admin::Request::Snapshot(
                 SnapshotRequest::Mount { session, .. }
@@ -78,6 +79,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::EndSessions { .. }
         | Call::FenceSessions { .. }
         | Call::EndedSessions { .. }
+        | Call::AbsentSessions(_)
         | Call::Scrub { .. }
         | Call::Diagnose { .. }
         | Call::Fork { .. }

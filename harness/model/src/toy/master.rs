@@ -95,6 +95,7 @@ impl Master {
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }
+            | MasterRequest::SetPatient { .. }
             | MasterRequest::MapSince { .. }
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }

@@ -99,6 +99,10 @@ impl SessionGate {
         Arc::new(Self { fence, state })
     }
 
+    pub(super) fn fence(&self) -> Arc<SessionFence> {
+        Arc::clone(&self.fence)
+    }
+
     /// The replica has begun to lead in a new term. It asks the master whatever level it knows, which may be outdated.
     pub(super) fn begin_term<R: Runtime>(&self, links: &Links<R>) {
         let has_master =

@@ -10,7 +10,7 @@ use polyfs_collections::{CompactCollect as _, SortedSet};
 use polyfs_master::controller::{Directive, Input as ControllerInput};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::sessions::{Input, Output, Sessions};
-use polyfs_master::state::{MasterState, writers};
+use polyfs_master::state::{MasterState, courtesy};
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Call;
@@ -215,7 +215,7 @@ impl<R: Runtime> MasterLeader<R> {
         self.under_term(|term, now| {
             let (sessions, term_state) = (&mut term.sessions, &mut term.term_state);
             let contended = Vec::from_iter(term_state.cuts.running.keys().copied().chain(wanted));
-            sessions.review(&writers::retainable(&*self.state()?, &contended));
+            sessions.limit_retention(&courtesy::retentions(&*self.state()?, &contended));
             sessions.handle_input(now, Input::Tick);
             term_state.volumes.retained = sessions.retained(now.mono).compact_collect();
             let outputs = std::iter::from_fn(|| sessions.poll_output());

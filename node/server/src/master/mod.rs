@@ -3,6 +3,7 @@
 //! It opens, renews and closes sessions, and serves the region map, the cluster's space and admin requests. A renewal
 //! is confirmed only after a read index of group 0 (P8). The rules are in [`polyfs_master`].
 
+mod absent_sessions;
 mod clone_copier;
 pub(crate) mod controller;
 mod cuts;
@@ -31,6 +32,7 @@ use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_master::sessions::{Input, Output};
 use polyfs_master::settings;
+use polyfs_master::state::courtesy;
 use polyfs_master::state::writers::{self, Applicant};
 use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;
@@ -182,6 +184,10 @@ impl<R: Runtime> Master<R> {
             }
             MasterRequest::Renew { session, .. } => self.renew(session, mount, false).await,
             MasterRequest::RenewWithSettings { session } => self.renew(session, mount, true).await,
+            MasterRequest::SetPatient {
+                session,
+                is_patient,
+            } => self.set_patient(session, is_patient).await,
             MasterRequest::CloseSession { session } => {
                 self.end(session).await?;
                 let state = self.leader.state()?;
@@ -305,7 +311,7 @@ impl<R: Runtime> Master<R> {
         let state = self.leader.state()?;
         match request {
             Request::Volume(request) => {
-                if let Some(volume) = writers::must_be_unmounted(&request) {
+                if let Some(volume) = courtesy::contended_by(&state, &request) {
                     self.end_expired(Some(volume)).await?;
                 }
                 volumes::respond(&self.leader, request)
@@ -428,6 +434,19 @@ impl<R: Runtime> Master<R> {
         })
     }
 
+    async fn set_patient(&self, session: SessionId, is_patient: bool) -> Option<MasterReply> {
+        self.leader.read_index().await?;
+        let state = self
+            .leader
+            .state()
+            .filter(|it| it.level >= Level::COURTESY)?;
+        if courtesy::is_patient(&state, session) != is_patient {
+            let entry = Entry::SetPatient(session, is_patient);
+            self.leader.propose(entry).await?;
+        }
+        Some(MasterReply::PatientSet)
+    }
+
     /// Extends a session and returns its renewal number. The inner `None` means that the session has ended. The result
     /// counts only once a later read index has confirmed this leadership.
     async fn extend(self: &Arc<Self>, session: SessionId) -> Option<Option<Renewal>> {
@@ -463,6 +482,15 @@ impl<R: Runtime> Master<R> {
         while !self.context.is_stopped() {
             self.context.runtime().rest(CHECK_INTERVAL).await;
             self.end_expired(None).await;
+            for node in absent_sessions::nodes_to_poll(&self.leader).unwrap_or_default() {
+                // A slow node must not delay the others' demands, or the next check.
+                let master = Arc::clone(&self);
+                self.context.spawn(async move {
+                    if absent_sessions::poll(&master.leader, node).await == Some(true) {
+                        master.end_expired(None).await;
+                    }
+                });
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry, VolumeEra};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{CloneEntry, NewClone, Quota, VolumeRequest, VolumeSettings};
 
+use super::super::courtesy;
 use super::super::tests::bootstrapped;
 use super::*;
 use crate::entry::Entry;
@@ -262,16 +263,40 @@ fn the_setting_needs_level_8() {
     assert!(state.catalog.writer_epochs().is_empty());
 }
 
+/// The retention of each session, in seconds.
+fn retained(state: &MasterState, contended: &[VolumeId]) -> Vec<(SessionId, u64)> {
+    let all = courtesy::retentions(state, contended).into_iter();
+    all.map(|(id, span)| (id, span.as_secs())).collect()
+}
+
 #[test]
-fn only_the_sole_session_of_an_exclusive_volume_is_retainable() {
+fn only_the_sole_session_of_a_volume_is_retainable() {
     let state = &mut exclusive();
     let reader = open_plain(state, true).unwrap();
-    assert!(retainable(state, &[]).is_empty());
+    assert_eq!(retained(state, &[]), []);
     let writer = mount(state).unwrap();
-    assert!(retainable(state, &[]).is_empty(), "the reader may wait");
+    assert_eq!(retained(state, &[]), [], "the reader may wait");
     state.apply(Entry::EndSession { session: reader });
-    assert!(retainable(state, &[]).into_iter().eq([writer]));
-    assert!(retainable(state, &[VOLUME]).is_empty());
+    assert_eq!(retained(state, &[]), [(writer, 120)]);
+    assert_eq!(retained(state, &[VOLUME]), []);
     set_exclusive(state, false).unwrap();
-    assert!(retainable(state, &[]).is_empty());
+    assert_eq!(retained(state, &[]), [(writer, 120)]);
+    state.level = Level::POOLS;
+    assert_eq!(retained(state, &[]), []);
+}
+
+#[test]
+fn a_session_without_a_timeout_is_retained_beside_others_until_it_is_replaced() {
+    let state = &mut exclusive();
+    let (writer, reader) = (mount(state).unwrap(), open_plain(state, true).unwrap());
+    for session in [writer, reader] {
+        apply(state, Entry::SetPatient(session, true));
+    }
+    assert_eq!(retained(state, &[]), [(writer, 3600)]);
+    assert_eq!(retained(state, &[VOLUME]), []);
+    resume(state, writer).unwrap();
+    assert_eq!(retained(state, &[]), []);
+    expire(state, writer);
+    apply(state, Entry::SetPatient(writer, true));
+    assert!(!courtesy::is_patient(state, writer));
 }

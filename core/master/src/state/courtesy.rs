@@ -1,0 +1,79 @@
+//! Which expired sessions the master retains, and for how long (P21).
+
+use core::time::Duration;
+
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeRequest};
+
+use super::{MasterState, writers};
+use crate::entry::Reply;
+use crate::sessions::RETENTION;
+
+/// The retention of a session whose mount has no timeout.
+const PATIENT_RETENTION: Duration = Duration::from_secs(3600);
+
+/// Applies `Entry::SetPatient`.
+pub(super) fn set_patient(state: &mut MasterState, session: SessionId, is_on: bool) -> Reply {
+    if state.level < Level::COURTESY || !state.sessions.contains_key(&session) {
+        return Reply::NotFound;
+    }
+    match is_on {
+        true => state.patient.insert(session),
+        false => state.patient.remove(&session),
+    };
+    Reply::Done
+}
+
+/// Whether a session's mount has reported that it has no timeout.
+#[must_use]
+pub fn is_patient(state: &MasterState, session: SessionId) -> bool {
+    state.patient.contains(&session)
+}
+
+/// For how long each session may outlast its term. None may on a `contended` volume, and none that is read-only.
+///
+/// A retained session keeps every file that is deleted in its volume. So unless its mount has no timeout, it must be the
+/// volume's only one.
+#[must_use]
+pub fn retentions(state: &MasterState, contended: &[VolumeId]) -> SortedMap<SessionId, Duration> {
+    let open = || state.sessions.iter().filter(|(_, it)| !it.ended);
+    let mut seen = SortedSet::new();
+    let volumes = open().map(|(_, it)| it.volume);
+    let shared = SortedSet::from_iter(volumes.filter(|volume| !seen.insert(*volume)));
+    let mut written = SortedSet::new();
+    let mut retentions = SortedMap::new();
+    for (id, session) in open().rev().filter(|(_, it)| !it.read_only) {
+        let volume = session.volume;
+        let is_exclusive = writers::is_exclusive(state, volume);
+        let is_replaced = !written.insert(volume) && is_exclusive;
+        // Below that level no region demands a session, and only an exclusive volume keeps other writers away.
+        let is_supported = is_exclusive || state.level >= Level::COURTESY;
+        let is_alone = !shared.contains(&volume) && !contended.contains(&volume)
+            || planted!("contended_session_retained");
+        if is_patient(state, *id) && !is_replaced && !contended.contains(&volume) {
+            retentions.insert(*id, PATIENT_RETENTION);
+        } else if is_alone && is_supported {
+            retentions.insert(*id, RETENTION);
+        }
+    }
+    retentions
+}
+
+/// The volume whose retained sessions would make `request` fail.
+#[must_use]
+pub fn contended_by(state: &MasterState, request: &VolumeRequest) -> Option<VolumeId> {
+    if let VolumeRequest::Propose(VolumeEntry::Change {
+        id,
+        change: VolumeChange::Configure(settings),
+        ..
+    }) = request
+    {
+        let becomes_exclusive =
+            settings.has(Setting::Exclusive) && !writers::is_exclusive(state, *id);
+        return becomes_exclusive.then_some(*id);
+    }
+    writers::must_be_unmounted(request)
+}

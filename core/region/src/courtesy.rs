@@ -1,0 +1,136 @@
+//! Decides whether a mount may take again the locks of its ended session (P21).
+//!
+//! The end of a session releases its locks, and adds an event to each such file's log. Every later lock of the file is logged
+//! too, so the log shows a conflict even if that lock is gone, or if only the mount knew its own delegated locks. Dropping the
+//! oldest events is always safe: a session that the log does not name reclaims nothing.
+
+use core::time::Duration;
+
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
+use polyfs_schema::records::{CourtesyEvent as Event, CourtesyLog};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{LockKind, LockRange};
+
+use super::inode::Inode;
+use super::record;
+
+/// The most events in a file's log.
+const EVENTS_MAX: usize = 1024;
+/// For this long after a session's end, its files' locks are not delegated: the log would miss those that the holder takes.
+const DELEGATION_DELAY: Duration = Duration::from_secs(600);
+
+/// The events of one file, from the first session that may still reclaim.
+pub(super) struct Log {
+    ino: Ino,
+    content: u64,
+    events: CourtesyLog,
+    stored: CourtesyLog,
+}
+
+impl Log {
+    /// Reads the log, without the sessions that ended before the file's content last changed.
+    pub(super) fn read(state: &dyn KvRead, ino: Ino, inode: &Inode) -> Result<Self, KvError> {
+        let key = key::of_inode(Kind::Courtesy, ino);
+        let stored: CourtesyLog = record::read(state, "courtesy log", &key)?.unwrap_or_default();
+        // Revoking an unused reservation raises the number to 1, and changes no content.
+        let content = inode.content.max(1);
+        let mut events = stored.clone();
+        events.retain(|it| !matches!(it, Event::Ended { content: then, .. } if *then != content));
+        Ok(Self {
+            ino,
+            content,
+            events,
+            stored,
+        })
+    }
+
+    pub(super) fn write(mut self, state: &mut dyn Kv) -> Result<(), KvError> {
+        let oldest = self.events.len().saturating_sub(EVENTS_MAX);
+        let later = self.events[oldest..].iter();
+        let unneeded = later.take_while(|it| matches!(it, Event::Locked(_)));
+        self.events.drain(..oldest + unneeded.count());
+        let key = key::of_inode(Kind::Courtesy, self.ino);
+        if self.events == self.stored {
+            Ok(())
+        } else if self.events.is_empty() {
+            state.delete(&key)
+        } else {
+            record::write(state, &key, &self.events)
+        }
+    }
+
+    pub(super) fn note_end(&mut self, session: SessionId, at: Timestamp) {
+        let content = self.content;
+        self.events.push(Event::Ended {
+            session,
+            content,
+            at,
+        });
+    }
+
+    pub(super) fn note_lock(&mut self, lock: LockRange) {
+        let mut since_last_end = self.events.iter().rev().map_while(locked);
+        let is_known = since_last_end.any(|it| covers(it, lock));
+        if !is_known && !planted!("released_conflict_forgotten") {
+            self.events
+                .push(Event::Locked(LockRange { pid: 0, ..lock }));
+        }
+    }
+
+    /// The region will not see the file's next locks.
+    pub(super) fn note_delegation(&mut self) {
+        if !planted!("courtesy_outlives_delegation") {
+            self.events.clear();
+        }
+    }
+
+    pub(super) fn allows_delegation(&self, now: Timestamp) -> bool {
+        !self.events.iter().any(|it| {
+            matches!(it, Event::Ended { at, .. } if now < *at + DELEGATION_DELAY && !at.is_far_after(now))
+        })
+    }
+
+    /// Removes the end of the latest of the `previous` sessions. Returns whether there was one, and no lock since then has
+    /// conflicted with `locks`.
+    pub(super) fn redeem(
+        &mut self,
+        previous: &[SessionId],
+        mut locks: impl Iterator<Item = LockRange>,
+    ) -> bool {
+        let is_own =
+            |it: &Event| matches!(it, Event::Ended { session, .. } if previous.contains(session));
+        let Some(end) = self.events.iter().rposition(is_own) else {
+            return false;
+        };
+        self.events.remove(end);
+        let since = || self.events[end..].iter().filter_map(locked);
+        !locks.any(|lock| since().any(|other| other.conflicts_with(lock)))
+    }
+}
+
+/// Removes the log of a freed inode.
+pub(super) fn drop_log(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
+    let key = key::of_inode(Kind::Courtesy, ino);
+    match state.get(&key)? {
+        Some(_) => state.delete(&key),
+        None => Ok(()),
+    }
+}
+
+const fn locked(event: &Event) -> Option<LockRange> {
+    match event {
+        Event::Locked(lock) => Some(*lock),
+        Event::Ended { .. } => None,
+    }
+}
+
+/// Whether every lock that conflicts with `inner` also conflicts with `outer`.
+fn covers(outer: LockRange, inner: LockRange) -> bool {
+    outer.start <= inner.start
+        && inner.end <= outer.end
+        && (outer.kind == LockKind::Exclusive || inner.kind == LockKind::Shared)
+}
