@@ -113,11 +113,10 @@ pub(super) fn drive_reclaim(parts: &mut Parts) {
     let Some(mut reclaim) = parts.locks.reclaim.take() else {
         return;
     };
-    let is_entitled = match reclaim.is_checked() {
-        _ if parts.session.is_denied() => Some(false),
-        true => parts.session.live().map(|_| true),
-        false => parts.session.is_sole_writer(&parts.env),
-    };
+    // A checked reclaim waits for the first renewal too: it decides the fate of dirty data whose lock was released.
+    let is_sole_writer = parts.session.is_sole_writer(&parts.env);
+    let is_entitled =
+        is_sole_writer.map(|it| it || reclaim.is_checked() && !parts.session.is_denied());
     let starts = is_entitled == Some(true) && !reclaim.is_started();
     if starts {
         reclaim.start(parts.locks.held());

@@ -96,6 +96,10 @@ impl SessionFence {
     pub(crate) fn exchange_absent(&self, now: Instant, absent: SessionSet) -> Vec<SessionId> {
         let mut state = self.state.lock();
         state.absent.retain(|until, _| now < *until);
+        if state.absent.is_empty() {
+            // They concern an earlier absence.
+            state.demanded.clear();
+        }
         state.absent.insert(now + ABSENT_FOR, absent);
         std::mem::take(&mut state.demanded).into_iter().collect()
     }
