@@ -86,6 +86,8 @@ mkfifo held resumed
     for point in a reader; do
         fails 1 'failed to get lock' flock --verbose --nonblock "$point/file" true
     done
+    await_outage
+    fails 1 'Input/output error' sh -c 'echo late | dd conv=fsync status=none >&8'
 } 8<>a/file 9<>a/unlinked &
 holder=$!
 outage soon shows '"writer": null'
@@ -93,7 +95,10 @@ outage soon shows '"writer": null'
 # Beside a reader the session ends, and the writer reclaims its lock.
 soon shows '"writer": "127'
 mount reader --read-only
-outage flock reader/file true
+outage soon shows '"writer": null'
+
+# It loses a lock that the reader has taken and released meanwhile.
+outage flock --shared reader/file true
 wait "$holder"
 
 # Readers are not affected.

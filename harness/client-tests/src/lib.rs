@@ -12,6 +12,7 @@ mod clocks;
 mod clones;
 mod cluster;
 mod copy;
+mod courtesy;
 mod deadlines;
 mod deferred;
 mod large_directories;

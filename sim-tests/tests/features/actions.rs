@@ -20,8 +20,8 @@ use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
-    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, lost_pool,
-    maintenance, outage, pools, walk,
+    appends, backup, courtesy, database, default_metadata, dormancy, exclusive, import, locks,
+    lost_pool, maintenance, outage, pools, walk,
 };
 
 /// These bound the cost of a run.
@@ -106,6 +106,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     pools::check_placement, Some(Feature::Pools),     1, 0, false;
     purge,                  Some(Feature::Pools),     1, 0, true;
     lost_pool::lose,        Some(Feature::LostPools), 1, 0, false;
+    courtesy::leave,        Some(Feature::Courtesy),  2, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.
@@ -404,7 +405,7 @@ async fn forward(workload: &mut Workload) {
 }
 
 /// Lowers the size of regions until one splits.
-async fn split(workload: &mut Workload) {
+pub(super) async fn split(workload: &mut Workload) {
     let (cluster, groups) = (&workload.cluster, workload.cluster.bed.groups().len());
     let pools = workload.volumes.keys().filter_map(|it| it.pool());
     if groups >= GROUPS_MAX + pools.count() {

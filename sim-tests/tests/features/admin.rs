@@ -386,6 +386,11 @@ impl Admin {
         key
     }
 
+    pub(super) async fn revoke_token(&self, token: PublicKey) {
+        let revoke = |access, token| async move { security::revoke(&access, token).await };
+        self.retry("token revoke", token, revoke).await;
+    }
+
     pub(super) async fn fsck(&self) -> Vec<Finding> {
         let audit = |access, ()| async move {
             match fsck::run(access, &|_| ()).await {

@@ -42,6 +42,7 @@ pub(super) enum Feature {
     Databases,
     Pools,
     LostPools,
+    Courtesy,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -82,6 +83,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Databases, 35),
     (Feature::Pools, 55),
     (Feature::LostPools, 15),
+    (Feature::Courtesy, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -234,6 +236,16 @@ pub(super) const MARKS: &Table = &[
         &[
             "lock waiters notified by the region",
             "lock waiters of one mount notified",
+        ],
+    ),
+    (
+        "courtesy",
+        &[
+            "session retained beside another mount",
+            "lock reclaimed",
+            "delegated lock reclaimed",
+            "lock lost to a released one",
+            "absent mount revoked",
         ],
     ),
     (

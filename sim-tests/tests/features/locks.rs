@@ -114,7 +114,7 @@ pub(super) async fn take_turns(workload: &mut Workload) {
 }
 
 /// A lock that the writer of an exclusive volume holds through an outage. The master retains the session, unless a snapshot
-/// ends it: then the mount reclaims the lock (P16).
+/// ends it: then the mount reclaims the lock (P21).
 pub(super) struct HeldLock {
     volume: VolumeId,
     file: OpenFile,

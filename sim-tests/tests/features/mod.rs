@@ -14,6 +14,7 @@ mod attribution;
 mod backup;
 mod clock_jump;
 mod cluster;
+mod courtesy;
 mod cut_off_master;
 mod database;
 mod default_metadata;

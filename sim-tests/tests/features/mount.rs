@@ -39,7 +39,7 @@ const WHOLE_FILE: LockRange = LockRange {
 };
 /// Longer than any fault, and than the session of a crashed writer.
 const TAKEOVER_MAX: Duration = Duration::from_secs(60);
-const READ_ONLY: OpenFlags = OpenFlags {
+pub(super) const READ_ONLY: OpenFlags = OpenFlags {
     write: false,
     ..OpenFlags::READ_WRITE
 };
@@ -283,6 +283,22 @@ impl Mount {
             })
             .await)
             .map(drop)
+    }
+
+    /// Takes a shared lock on a whole file, without waiting for its holder.
+    pub(super) async fn try_share(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
+        let lock = LockRange {
+            kind: LockKind::Shared,
+            ..WHOLE_FILE
+        };
+        let (ino, wait) = (file.ino, false);
+        let call = Call::SetLock {
+            ino,
+            owner,
+            lock,
+            wait,
+        };
+        self.call(call).await.map(drop)
     }
 
     /// Whether any program has a lock on the file.

@@ -39,6 +39,14 @@ impl Master {
         self.mounts[session.0 as usize - 1]
     }
 
+    /// Ends all sessions of a mount, and returns the latest.
+    pub(super) fn end_sessions_of(&mut self, mount: usize) -> SessionId {
+        let ids = (1..).map(SessionId).zip(&self.mounts);
+        let own = Vec::from_iter(ids.filter(|it| *it.1 == mount).map(|it| it.0));
+        self.ended.extend(&own);
+        *own.last().unwrap()
+    }
+
     pub(super) fn respond(&mut self, mount: usize, request: MasterRequest) -> MasterReply {
         // Regions never merge, so their number only rises.
         let version = self.map.len() as u64;

@@ -17,7 +17,7 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::level::Level;
-use polyfs_schema::place::{Bucket, Ino, Place, Salt};
+use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
 use polyfs_schema::request::{RecallKind, RequestBody};
 use polyfs_schema::security::Rights;
 use polyfs_schema::snapshot::{SnapshotError, VolumeEra};
@@ -256,6 +256,18 @@ impl Cluster {
             self.pass_millis(1000);
         }
         self.faults.drops = None;
+    }
+
+    /// Pauses a mount until every metadata region has recorded the end of its session. It stays paused.
+    pub(crate) fn pause_beyond_session(&mut self, mount: usize) {
+        self.faults.crashed.insert(mount);
+        let session = self.master.end_sessions_of(mount);
+        for _ in 0..4 {
+            for group in self.meta_groups(Places::ALL) {
+                self.drive_leader(group, leader::Input::SessionOver { session });
+            }
+            self.pass_millis(2500);
+        }
     }
 
     /// Handles the next event, unless it is after `end`.

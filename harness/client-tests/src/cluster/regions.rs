@@ -338,7 +338,7 @@ impl Cluster {
         }
     }
 
-    fn meta_groups(&self, places: Places) -> Vec<GroupId> {
+    pub(super) fn meta_groups(&self, places: Places) -> Vec<GroupId> {
         let overlaps =
             |it: &Descriptor| it.space == Space::Meta && it.places.overlap(places).is_some();
         let regions = self.regions.iter().filter(|it| overlaps(&it.1.descriptor));
