@@ -19,15 +19,17 @@ use crate::diagnosis::IoCause;
 use crate::port::Output;
 
 /// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
-fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
+/// `is_any_lost` also counts the locks that their owners have released since the session ended.
+fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: bool) {
     if planted!("lost_locks_untold") || parts.env.era.snapshot().is_some() {
         return;
     }
     let lost = parts.locks.mark_lost(selects);
+    let is_any_lost = is_any_lost || !lost.is_empty();
     for id in parts.locks.lock_calls(|ino| lost.contains(&ino)) {
         runner::cancel(parts, id);
     }
-    if !lost.is_empty() {
+    if is_any_lost {
         runner::fail_barriers(parts);
     }
     for &ino in &lost {
@@ -37,7 +39,7 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
         outage::after_lock_loss(&mut parts.content_context(), ino);
         parts.env.causes.set_for_file(ino, IoCause::LocksLost);
     }
-    if !lost.is_empty() {
+    if is_any_lost {
         outage::withhold_acknowledgements(&mut parts.content_context());
         runner::run_deferred(parts);
     }
@@ -57,7 +59,7 @@ fn plan_reclaim(parts: &mut Parts) -> Option<Reclaim> {
     // The regions never see a snapshot mount's locks.
     let is_checked = env.level >= Level::COURTESY && env.era.snapshot().is_none();
     let ended = session.latest().filter(|_| is_checked)?;
-    Some(Reclaim::after(ended, earlier))
+    Some(Reclaim::after(ended, parts.locks.held(), earlier))
 }
 
 /// The session has ended: operations in slots fail, and a new session is opened. Dirty data is kept.
@@ -89,7 +91,7 @@ pub(super) fn recover(parts: &mut Parts) {
         waits::record_failure(&mut parts.request_context(), id, IoCause::SessionExpired);
         completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
     }
-    lose_locks(parts, &|_| !reclaims);
+    lose_locks(parts, &|_| !reclaims, false);
     parts
         .metadata
         .views
@@ -118,21 +120,16 @@ pub(super) fn drive_reclaim(parts: &mut Parts) {
     let is_entitled =
         is_sole_writer.map(|it| it || reclaim.is_checked() && !parts.session.is_denied());
     let starts = is_entitled == Some(true) && !reclaim.is_started();
-    if starts {
-        reclaim.start(parts.locks.held());
-    }
+    let files = starts.then(|| reclaim.start(parts.locks.held()));
     let is_refused =
         is_entitled == Some(false) && (parts.session.is_denied() || !reclaim.is_started());
     if is_refused || reclaim.is_finished() {
-        lose_locks(parts, &|ino| {
-            is_entitled != Some(true) || reclaim.is_lost(ino)
-        });
+        let is_lost = |ino| is_entitled != Some(true) || reclaim.is_lost(ino);
+        lose_locks(parts, &is_lost, reclaim.is_any_lost());
         return parts.requests.unpark();
     }
     parts.locks.reclaim = Some(reclaim);
-    if starts {
-        for (ino, _) in parts.locks.lock_holders() {
-            locking::reclaim_next(parts, ino);
-        }
+    for ino in files.into_iter().flatten() {
+        locking::reclaim_next(parts, ino);
     }
 }

@@ -328,10 +328,8 @@ fn operation(
             if let MetaOp::NotOpenIn { volume, .. } = op {
                 session::note_volume(state, command.session, *volume)?;
             }
-            for ino in inos {
-                orphan::note_closed(state, *ino, command.session)?;
-            }
-            done(MetaReply::Done)
+            let close = |ino: &Ino| orphan::note_closed(state, *ino, command.session);
+            inos.iter().try_for_each(close).and(done(MetaReply::Done))
         }
         MetaOp::Reclaimed { chunks } => garbage::remove(state, chunks).and(done(MetaReply::Done)),
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),

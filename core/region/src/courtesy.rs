@@ -13,7 +13,7 @@ use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::records::{CourtesyEvent as Event, CourtesyLog};
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::vfs::{LockKind, LockRange};
+use polyfs_schema::vfs::LockRange;
 
 use super::inode::Inode;
 use super::record;
@@ -73,19 +73,17 @@ impl Log {
     }
 
     pub(super) fn note_lock(&mut self, lock: LockRange) {
+        let lock = LockRange { pid: 0, ..lock };
         let mut since_last_end = self.events.iter().rev().map_while(locked);
-        let is_known = since_last_end.any(|it| covers(it, lock));
-        if !is_known && !planted!("released_conflict_forgotten") {
-            self.events
-                .push(Event::Locked(LockRange { pid: 0, ..lock }));
+        if !since_last_end.any(|it| it == lock) && !planted!("released_conflict_forgotten") {
+            self.events.push(Event::Locked(lock));
         }
     }
 
     /// The region will not see the file's next locks.
     pub(super) fn note_delegation(&mut self) {
-        if !planted!("courtesy_outlives_delegation") {
-            self.events.clear();
-        }
+        let stays = planted!("courtesy_outlives_delegation");
+        self.events.retain(|_| stays);
     }
 
     pub(super) fn allows_delegation(&self, now: Timestamp) -> bool {
@@ -96,28 +94,15 @@ impl Log {
 
     /// Removes the end of the latest of the `previous` sessions. Returns whether there was one, and no lock since then has
     /// conflicted with `locks`.
-    pub(super) fn redeem(
-        &mut self,
-        previous: &[SessionId],
-        mut locks: impl Iterator<Item = LockRange>,
-    ) -> bool {
+    pub(super) fn redeem(&mut self, previous: &[SessionId], locks: &[LockRange]) -> bool {
         let is_own =
             |it: &Event| matches!(it, Event::Ended { session, .. } if previous.contains(session));
         let Some(end) = self.events.iter().rposition(is_own) else {
             return false;
         };
         self.events.remove(end);
-        let since = || self.events[end..].iter().filter_map(locked);
-        !locks.any(|lock| since().any(|other| other.conflicts_with(lock)))
-    }
-}
-
-/// Removes the log of a freed inode.
-pub(super) fn drop_log(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
-    let key = key::of_inode(Kind::Courtesy, ino);
-    match state.get(&key)? {
-        Some(_) => state.delete(&key),
-        None => Ok(()),
+        let mut since = self.events[end..].iter().filter_map(locked);
+        !since.any(|other| locks.iter().any(|lock| lock.conflicts_with(other)))
     }
 }
 
@@ -126,11 +111,4 @@ const fn locked(event: &Event) -> Option<LockRange> {
         Event::Locked(lock) => Some(*lock),
         Event::Ended { .. } => None,
     }
-}
-
-/// Whether every lock that conflicts with `inner` also conflicts with `outer`.
-fn covers(outer: LockRange, inner: LockRange) -> bool {
-    outer.start <= inner.start
-        && inner.end <= outer.end
-        && (outer.kind == LockKind::Exclusive || inner.kind == LockKind::Shared)
 }

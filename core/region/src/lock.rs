@@ -26,7 +26,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{LockOwner, LockRange};
 
-use super::courtesy::{self, Log};
+use super::courtesy::Log;
 use super::{inode, record};
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 
@@ -158,7 +158,8 @@ pub(super) fn reclaim(
         return Ok(Err(FsError::WouldBlock));
     }
     let mut log = Log::read(state, ino, &inode)?;
-    if locks.len() > LOCKS_MAX || !log.redeem(previous, locks.iter().map(|it| it.range)) {
+    let ranges = Vec::from_iter(locks.iter().map(|it| it.range));
+    if locks.len() > LOCKS_MAX || !log.redeem(previous, &ranges) {
         return log.write(state).and(Ok(Err(FsError::Stale)));
     }
     let mut reply = MetaReply::Done;
@@ -237,6 +238,6 @@ pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(),
 
 /// Removes the locks of a freed inode.
 pub(super) fn drop_all(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
-    courtesy::drop_log(state, ino)?;
+    state.delete(&key::of_inode(Kind::Courtesy, ino))?;
     state.delete(&key::of_inode(Kind::Locks, ino))
 }

@@ -311,3 +311,69 @@ fn a_file_that_is_deleted_takes_its_log_along() {
     cluster.pass_millis(2000);
     assert!(!has_log(&mut cluster));
 }
+
+#[test]
+fn a_lock_is_lost_if_another_mount_has_deleted_its_file() {
+    let mut cluster = start(2);
+    let [own, guarded] = [0, 1].map(|number| open(&mut cluster, 0, number));
+    cluster.call(lock(own, 0, LockKind::Exclusive)).unwrap();
+    cluster.call(write(guarded, "dirty")).unwrap();
+    cluster.pause_beyond_session(0);
+    cluster.call_on(1, calls::unlink(ROOT, "file 0")).unwrap();
+    cluster.pass_millis(2000);
+    resume(&mut cluster, 0);
+    assert_eq!(
+        cluster.call(fsync(guarded.0, Some(guarded.1))),
+        Err(FsError::Io)
+    );
+}
+
+#[test]
+fn a_lock_that_is_released_during_its_reclaim_still_counts_as_lost() {
+    let mut cluster = start(2);
+    let [own, guarded] = [0, 1].map(|number| open(&mut cluster, 0, number));
+    let other = open(&mut cluster, 1, 0);
+    cluster.call(lock(own, 0, LockKind::Exclusive)).unwrap();
+    cluster.call(write(guarded, "dirty")).unwrap();
+    cluster.pause_beyond_session(0);
+    cluster
+        .call_on(1, lock(other, 0, LockKind::Shared))
+        .unwrap();
+    cluster.faults.drops = Some(|_| true);
+    resume(&mut cluster, 0);
+    let released = cluster.start(unlock(own, 0));
+    cluster.faults.drops = None;
+    cluster.finish(released).unwrap();
+    assert_eq!(
+        cluster.call(fsync(guarded.0, Some(guarded.1))),
+        Err(FsError::Io)
+    );
+}
+
+#[test]
+fn a_mapped_store_that_arrives_after_the_unlock_does_not_survive_a_takeover() {
+    let mut cluster = start(2);
+    let [own, other] = [0, 1].map(|mount| open(&mut cluster, mount, 0));
+    let store = |text: &'static str| Call::Write {
+        ino: own.0,
+        handle: own.1,
+        offset: Some(0),
+        data: Bytes::from(text),
+        mapped: true,
+    };
+    cluster.call(write(own, "first")).unwrap();
+    read(&mut cluster, 0, own).unwrap();
+    cluster.call(lock(own, 0, LockKind::Exclusive)).unwrap();
+    cluster.call(store("saved")).unwrap();
+    cluster.call(fsync(own.0, None)).unwrap();
+    cluster.call(unlock(own, 0)).unwrap();
+    cluster.call(store("dirty")).unwrap();
+    cluster.pause_beyond_session(0);
+    cluster
+        .call_on(1, lock(other, 0, LockKind::Exclusive))
+        .unwrap();
+    assert_eq!(data(read(&mut cluster, 1, other)), "saved");
+    resume(&mut cluster, 0);
+    assert_eq!(cluster.call(fsync(own.0, Some(own.1))), Err(FsError::Io));
+    assert_eq!(data(read(&mut cluster, 1, other)), "saved");
+}

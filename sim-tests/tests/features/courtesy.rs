@@ -125,21 +125,7 @@ async fn run(workload: &mut Workload, volume: VolumeId, plan: Plan) {
     cluster.sleep_ms(3_000).await;
 
     let journal = &cluster.journal;
-    let mut found = Vec::new();
-    for file in [wanted, unwanted] {
-        let is_usable = mount.read(file, 0..1).await.is_ok();
-        found.push((is_usable, is_locked(workload, volume, file).await));
-    }
-    let keeps = match plan.meanwhile {
-        Meanwhile::Nothing | Meanwhile::Snapshot => [true, true],
-        Meanwhile::Conflict => [false, true],
-        Meanwhile::Revocation => [false, false],
-    };
-    if found != keeps.map(|it| (it, it)) {
-        journal.violation(format!(
-            "mutual exclusion across an absence: {found:?} after {plan:?}"
-        ));
-    }
+    let keeps = check_locks(workload, (volume, &mount), [wanted, unwanted], plan).await;
     let is_retained = mount.client.latest_session() == session;
     if keeps_session {
         let outcome = changed.and(mount.read(unlinked, 0..1).await);
@@ -162,6 +148,30 @@ async fn run(workload: &mut Workload, volume: VolumeId, plan: Plan) {
     }
     mount.unmount().await;
     rival.unmount().await;
+}
+
+/// Each file must be usable and locked, or neither. Returns which of them the mount should have kept.
+async fn check_locks(
+    workload: &mut Workload,
+    (volume, mount): (VolumeId, &Mount),
+    files: [OpenFile; 2],
+    plan: Plan,
+) -> [bool; 2] {
+    let mut found = Vec::new();
+    for file in files {
+        let is_usable = mount.read(file, 0..1).await.is_ok();
+        found.push((is_usable, is_locked(workload, volume, file).await));
+    }
+    let keeps = match plan.meanwhile {
+        Meanwhile::Nothing | Meanwhile::Snapshot => [true, true],
+        Meanwhile::Conflict => [false, true],
+        Meanwhile::Revocation => [false, false],
+    };
+    if found != keeps.map(|it| (it, it)) {
+        let what = format!("mutual exclusion across an absence: {found:?} after {plan:?}");
+        workload.cluster.journal.violation(what);
+    }
+    keeps
 }
 
 /// What the cluster does while the mount is paused.

@@ -139,17 +139,9 @@ pub(crate) fn finish(
         prefetch::on_absent_name(&mut parts.content_context(), (*dir, *salt, name), route);
     }
     if let RequestBody::MetaOp(
-        MetaOp::SetLock {
-            ino,
-            delegate: Some(number),
-            ..
-        }
-        | MetaOp::ReclaimLocks {
-            ino,
-            delegate: Some(number),
-            ..
-        },
+        MetaOp::SetLock { ino, delegate, .. } | MetaOp::ReclaimLocks { ino, delegate, .. },
     ) = retired.body
+        && let Some(number) = delegate
     {
         locking::on_delegation_response(parts, ino, number, &answer);
     }

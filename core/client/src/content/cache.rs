@@ -483,7 +483,7 @@ impl ContentCache {
     /// A lock on the file is being released or weakened. It may have guarded the writes so far.
     pub(crate) fn note_unlock(&mut self, ino: Ino) {
         if let Some(file) = self.by_ino.get_mut(&ino) {
-            file.last_unlocked_write = file.back.last_data_write;
+            file.last_unlocked_write = Some(file.back.last_data_write);
         }
     }
 

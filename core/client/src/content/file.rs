@@ -123,8 +123,8 @@ pub(super) struct FileState {
     pub(super) saved: Instant,
     /// A program on this mount has locked the file.
     pub(super) uses_locks: bool,
-    /// The number of the last write that preceded the release of a lock.
-    pub(super) last_unlocked_write: u64,
+    /// The number of the last write that a released lock may have guarded; `None` until one is released.
+    pub(super) last_unlocked_write: Option<u64>,
     /// Every process behind the uncommitted changes may keep the set-id bits.
     pub(super) keeps_set_id: bool,
     /// A write waits for the commit that sets the file's times back to the present.

@@ -40,7 +40,7 @@ pub(super) fn resolve_takeover(cx: &mut ContentContext<'_>, ino: Ino, changed_el
     if changed_elsewhere || !file.has_bytes() || planted!("takeover_discards") {
         discard_dirty(cx, ino, FsError::Io, LossCause::Conflict);
     } else if file.uses_locks
-        && file.last_unlocked_write > file.back.committed
+        && file.last_unlocked_write > Some(file.back.committed)
         && !file.is_finished_append()
         && cx.locks.delegations.held_grant(ino).is_none()
         && cx.session.is_sole_writer(cx.env) != Some(true)

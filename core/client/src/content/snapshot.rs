@@ -222,6 +222,8 @@ fn import_file(file: FileRecord, now: Instant) -> FileState {
         },
         rewritten: file.rewritten,
         uses_locks: file.uses_locks,
+        // The record does not say whether a lock was released.
+        last_unlocked_write: file.uses_locks.then_some(0),
         idle_since: now,
         ..FileState::default()
     }

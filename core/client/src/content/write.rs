@@ -96,6 +96,10 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     let after = file.back.dirty.len();
     file.back.writes += 1;
     file.back.last_data_write = file.back.writes;
+    if *mapped && let Some(last) = &mut file.last_unlocked_write {
+        // The store may have preceded the unlock.
+        *last = file.back.writes;
+    }
     file.content.size = file.content.size.max(end);
     file.content.touched(wall);
     if after >= batch_bytes {

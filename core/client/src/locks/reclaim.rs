@@ -45,17 +45,28 @@ pub(crate) struct Reclaim {
 }
 
 impl Reclaim {
-    /// The reclaim after the end of a session, which may have interrupted an `earlier` one.
-    pub(crate) fn after(ended: SessionId, earlier: Option<Self>) -> Self {
-        let mut previous = earlier.map(|it| it.previous).unwrap_or_default();
-        if previous.len() == PREVIOUS_MAX {
-            previous.remove(PREVIOUS_MAX / 2);
-        }
-        previous.push(ended);
-        Self {
-            previous,
+    /// The reclaim of the locks that were `held` when a session ended, which may have interrupted an `earlier` one. It
+    /// includes those that programs release meanwhile, because their loss still concerns the data that they guarded.
+    pub(crate) fn after(
+        ended: SessionId,
+        held: impl Iterator<Item = (Ino, LockOwner, LockRange)>,
+        earlier: Option<Self>,
+    ) -> Self {
+        let earlier = earlier.unwrap_or_default();
+        let mut reclaim = Self {
+            previous: earlier.previous,
+            lost: earlier.lost,
             ..Self::default()
+        };
+        if reclaim.previous.len() == PREVIOUS_MAX {
+            reclaim.previous.remove(PREVIOUS_MAX / 2);
         }
+        reclaim.previous.push(ended);
+        reclaim.add(held);
+        for (ino, file) in earlier.pending {
+            reclaim.pending.entry(ino).or_default().locks = file.locks;
+        }
+        reclaim
     }
 
     /// Whether the regions check the locks, so that the mount need not be the sole writer.
@@ -63,8 +74,19 @@ impl Reclaim {
         !self.previous.is_empty()
     }
 
-    pub(crate) fn start(&mut self, held: impl Iterator<Item = (Ino, LockOwner, LockRange)>) {
+    /// Returns the files to reclaim. Below level 10 those are the ones with locks `held` now.
+    pub(crate) fn start(
+        &mut self,
+        held: impl Iterator<Item = (Ino, LockOwner, LockRange)>,
+    ) -> Vec<Ino> {
         self.is_started = true;
+        if !self.is_checked() {
+            self.add(held);
+        }
+        self.pending.keys().copied().collect()
+    }
+
+    fn add(&mut self, held: impl Iterator<Item = (Ino, LockOwner, LockRange)>) {
         for (ino, owner, lock) in held {
             let file = self.pending.entry(ino).or_default();
             file.locks.push((owner, lock));
@@ -79,6 +101,10 @@ impl Reclaim {
         self.is_started && self.pending.is_empty()
     }
 
+    pub(crate) fn is_any_lost(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
     pub(crate) fn is_lost(&self, ino: Ino) -> bool {
         self.lost.contains(&ino) && !planted!("reclaim_conflict_ignored")
     }
@@ -89,7 +115,10 @@ impl Reclaim {
         ino: Ino,
         delegations: &mut Delegations,
     ) -> Option<MetaOp> {
-        let file = self.pending.get_mut(&ino).filter(|it| !it.is_in_flight)?;
+        let file = self
+            .pending
+            .get_mut(&ino)
+            .filter(|it| self.is_started && !it.is_in_flight)?;
         file.is_in_flight = true;
         if !self.previous.is_empty() {
             let locks = file.locks.iter();
@@ -122,18 +151,21 @@ impl Reclaim {
 
     /// Records a response. Returns the delay before the file's next request, if it needs one.
     pub(crate) fn on_response(&mut self, ino: Ino, answer: &Answer) -> Option<Duration> {
-        let file = self.pending.get_mut(&ino)?;
+        // The requests of an interrupted reclaim end before this one starts.
+        let file = self.pending.get_mut(&ino).filter(|it| it.is_in_flight)?;
         file.is_in_flight = false;
-        // No other mount can lock a file that was freed.
-        let is_granted = matches!(answer, Answer::Meta(Ok(_) | Err(FsError::NotFound)));
         if !self.previous.is_empty() {
             if *answer == Answer::Meta(Err(FsError::WouldBlock)) {
                 return Some(RETRY_INTERVAL);
             }
-            self.lost.extend((!is_granted).then_some(ino));
+            // Another mount may have taken the lock of a file that is gone, and deleted it.
+            if !matches!(answer, Answer::Meta(Ok(_))) {
+                self.lost.insert(ino);
+            }
         } else if self.lost.contains(&ino) {
             file.granted -= 1;
-        } else if is_granted {
+        } else if matches!(answer, Answer::Meta(Ok(_) | Err(FsError::NotFound))) {
+            // No other mount can delete a file of an exclusive volume.
             file.granted += 1;
         } else if file.refusals < REFUSALS_MAX {
             file.refusals += 1;

@@ -464,8 +464,9 @@ fn an_abandoned_change_raises_the_generation() {
     mount.answer(Answer::Refused(Refusal::Changed));
     let (_, asked) = mount.sent.last().expect("it is tried again");
     assert_eq!(asked.header.aside.generation, 1);
-    for seconds in 1..=40 {
-        mount.now = at(seconds * 1000);
+    // Longer gaps would count as pauses of the mount.
+    for millis in (1000..=40_000).step_by(50) {
+        mount.now = at(millis);
         mount.give(Input::Tick);
     }
     mount.make(b"m");

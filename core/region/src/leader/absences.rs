@@ -33,9 +33,7 @@ pub(super) fn delay_operation(
         return Ok(false);
     };
     // An operation that was applied under an earlier leader keeps its result (P6).
-    Ok(!holders.is_empty()
-        && slot::recorded(state, header.session, header.slot)?.is_none()
-        && env.demand_all(&holders))
+    Ok(env.demand_all(&holders) && slot::recorded(state, header.session, header.slot)?.is_none())
 }
 
 /// The sessions whose locks conflict with `wanted`. A delegation is recalled instead.

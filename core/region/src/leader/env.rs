@@ -104,16 +104,11 @@ impl Env {
 
     /// Demands the end of these sessions, if there are some and all are absent. Returns whether it did.
     pub(super) fn demand_all(&self, sessions: &[SessionId]) -> bool {
-        let Some(source) = self.absent.as_ref().filter(|_| !sessions.is_empty()) else {
-            return false;
-        };
-        let are_absent = sessions
-            .iter()
-            .all(|it| source.is_absent(self.now.mono, *it));
-        for session in sessions.iter().filter(|_| are_absent) {
-            source.demand(*session);
-        }
-        are_absent
+        let source = self.absent.as_ref().filter(|_| !sessions.is_empty());
+        let now = self.now.mono;
+        let source = source.filter(|it| sessions.iter().all(|id| it.is_absent(now, *id)));
+        let demanded = source.map(|it| sessions.iter().for_each(|id| it.demand(*id)));
+        demanded.is_some()
     }
 
     pub(super) fn random_below(&mut self, bound: u64) -> u64 {

@@ -134,9 +134,10 @@ impl Reclaim {
             }
         }
         for (session, inos) in by_session {
-            // An absent mount keeps only the files of its own volume, and only while there is space for them (P21).
+            // An absent mount keeps a limited number of its own volume's files, while there is space for them (P21).
             let volume = session::volume(state, session)?;
-            if volume.is_none_or(|it| directories::has_space(env, quota, it) == Some(false)) {
+            let is_full = |it| directories::has_space(env, quota, it) == Some(false);
+            if volume.is_none_or(is_full) || inos.len() == ORPHANS_PER_STEP {
                 env.demand_all(&[session]);
             }
             env.emit(Output::AskOpen { session, inos });
