@@ -92,7 +92,6 @@ pub enum Kind {
     Writing = 0x1c,
     TailClears = 0x1d,
     OpenTail = 0x1e,
-    Courtesy = 0x1f,
     Intent = 0x20,
     Txn = 0x21,
     Chunk = 0x30,
@@ -104,6 +103,7 @@ pub enum Kind {
     TailEnd = 0x36,
     NoInline = 0xfd,
     HeldRanges = 0xfe,
+    Courtesy = 0x1f,
 }
 
 /// A key under construction.
