@@ -120,6 +120,8 @@ impl Level {
     pub const FAILURE_DETECTOR: Self = Self(10);
     /// Nodes relay the connections of processes that cannot reach each other.
     pub const RELAYS: Self = Self(10);
+    /// An absent mount keeps its session and its locks until another needs them.
+    pub const COURTESY: Self = Self(10);
 }
 
 impl fmt::Display for Level {

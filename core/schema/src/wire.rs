@@ -302,6 +302,8 @@ pub enum Call<R: RaftTypes> {
         /// Also list the direct connections.
         with_direct: bool,
     },
+    /// From the master to every node: the retained sessions whose mounts are absent (P21). Level 10.
+    AbsentSessions(super::session_ends::SessionSet),
 }
 
 /// A node's cached view of the cluster.
@@ -381,4 +383,6 @@ pub enum Reply<R: RaftTypes> {
     Probe(super::condition::PeerReport),
     /// The response to [`Call::Routes`].
     Routes(super::relay::Routes),
+    /// The response to [`Call::AbsentSessions`]: those that another client has had to wait for.
+    DemandedSessions(Vec<SessionId>),
 }
