@@ -15,6 +15,7 @@ mod appends;
 mod bulk;
 mod lone;
 mod mark_timer;
+mod recent_syncs;
 mod segments;
 mod stalls;
 mod waiting;
@@ -116,6 +117,7 @@ pub(super) struct LogState<R: Runtime> {
     /// The recent average time to write a batch.
     write_time: Duration,
     sync_times: polyfs_schema::metrics::Histogram,
+    recent_syncs: recent_syncs::RecentSyncs,
     /// Nothing is carried forward before this.
     carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.
@@ -221,6 +223,7 @@ impl<R: Runtime> SharedLog<R> {
             writing_since: None,
             write_time: Duration::ZERO,
             sync_times: Default::default(),
+            recent_syncs: Default::default(),
             carry_from: Instant::default(),
             is_out_of_space: false,
             disk_waits: SortedMap::new(),

@@ -38,7 +38,7 @@ pub(crate) async fn respond<R: Runtime>(
         clock: context.runtime().now().wall,
         machine: context.runtime().net().machine_id(),
         host: context.runtime().net().host_name(),
-        sync_time: context.log_write_time(),
+        sync_time: context.log().recent_sync_time(),
         flaws: context.dir().flaws(),
         round_trips,
         quorums: quorums.unwrap_or_default(),

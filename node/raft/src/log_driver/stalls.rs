@@ -100,6 +100,7 @@ impl<R: Runtime> LogState<R> {
     pub(super) fn end_writing(&mut self, now: Instant) {
         let took = now.since(self.writing_since.take().unwrap_or(now));
         self.sync_times.observe(took);
+        self.recent_syncs.record(now, took);
         let sum = self.write_time * (WRITES_AVERAGED - 1) + took.min(WRITE_TIME_MAX);
         self.write_time = sum / WRITES_AVERAGED;
     }
