@@ -41,6 +41,7 @@ mod feed;
 mod fences;
 pub mod garbage;
 mod home;
+pub mod inherited_reads;
 mod inode;
 mod intent;
 mod invalidation;

@@ -107,7 +107,7 @@ fn read_if_allowed(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::mem::MemKv;
     use crate::{bootstrap, data};
@@ -120,12 +120,12 @@ mod tests {
     use polyfs_schema::snapshot::{Era, SnapshotList};
     use polyfs_schema::time::Timestamp;
 
-    const CHUNK: ChunkName = ChunkName {
+    pub(crate) const CHUNK: ChunkName = ChunkName {
         ino: Ino(7),
         version: 2,
         number: 0,
     };
-    const AT: LogPosition = LogPosition {
+    pub(crate) const AT: LogPosition = LogPosition {
         group: GroupId(4),
         epoch: Epoch(2),
         term: 3,
@@ -144,7 +144,7 @@ mod tests {
         bytes.inspect(|bytes| assert_eq!(bytes, "data")).is_some()
     }
 
-    fn replica_and_read(position: LogPosition, fence: u64) -> (MemKv, Request) {
+    pub(crate) fn replica_and_read(position: LogPosition, fence: u64) -> (MemKv, Request) {
         let mut state = MemKv::default();
         let descriptor = Descriptor {
             space: Space::Data,

@@ -29,7 +29,7 @@ use super::types::{
 /// The approximate size limit of one AppendEntries request. Several are in flight at once.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Entries that are read at once for apply.
-const READ_BYTES_MAX: usize = 8 << 20;
+pub(super) const READ_BYTES_MAX: usize = 8 << 20;
 
 /// The entries of a range, as of one moment.
 struct Lookup {

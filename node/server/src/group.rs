@@ -13,9 +13,11 @@ mod all_of;
 mod bulk_writes;
 mod chunk_reads;
 mod disk_space;
+mod first_commit;
 mod load;
 mod reads;
 mod session_gate;
+mod timer;
 mod turn;
 
 use std::sync::Arc;
@@ -53,10 +55,12 @@ use polyfs_schema::time::Instant;
 
 pub(crate) use self::all_of::AllOf;
 use self::bulk_writes::BulkWrites;
+use self::first_commit::FirstCommit;
 use self::load::Load;
 use self::reads::Reads;
 use self::session_gate::SessionGate;
 pub(crate) use self::session_gate::prefetch_fence_report;
+use self::timer::{Due, due};
 use self::turn::RunningTurn;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
@@ -186,6 +190,7 @@ impl<R: Runtime> Group<R> {
             metrics: Arc::clone(&metrics),
             inbox: inbox.clone(),
             leading: None,
+            first_commit: None,
             gate: Arc::clone(&gate),
             term: 0,
             led_since: Instant::default(),
@@ -343,6 +348,8 @@ struct Driver<R: Runtime> {
     metrics: Arc<NodeMetrics>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
+    /// Set while the replica leads, and has yet to apply an entry of its term.
+    first_commit: Option<FirstCommit>,
     gate: Arc<SessionGate>,
     /// The term of `leading`. `led_since` is when it last started or woke.
     term: u64,
@@ -359,32 +366,6 @@ struct Driver<R: Runtime> {
     running_turn: Option<RunningTurn>,
     reads: Reads,
     writes: BulkWrites<R>,
-}
-
-/// The timer that has expired.
-enum Due {
-    Tick,
-    Hibernation,
-}
-
-/// Waits for the next tick. A quiescent replica gets one when it is woken.
-async fn due<R: Runtime>(
-    replica: &Replica<R>,
-    runtime: &R,
-    is_quiet: bool,
-    pause: core::time::Duration,
-) -> Due {
-    if !is_quiet {
-        runtime.sleep(pause).await;
-    } else if replica.is_shelved() {
-        replica.woken().await;
-    } else if R::Async::timeout(replica.hibernation_interval(), replica.woken())
-        .await
-        .is_err()
-    {
-        return Due::Hibernation;
-    }
-    Due::Tick
 }
 
 impl<R: Runtime> Driver<R> {
@@ -516,6 +497,10 @@ impl<R: Runtime> Driver<R> {
             let term = metrics.current_term;
             (leads, leads && applied == Some(term), term)
         };
+        let before = self.first_commit.take();
+        if leads && !settled {
+            self.first_commit = Some(FirstCommit::follow(before, term, self.runtime.now().mono));
+        }
         // A late vote may elect a replica that has just been parked.
         if settled && term != self.term {
             self.replica.wake(RAFT_ELECTION_MIN);
@@ -647,6 +632,7 @@ impl<R: Runtime> Driver<R> {
     /// The leader's input for a request, unless that is refused or waits for the ended sessions.
     fn start(&mut self, pending: PendingRequest, fetched: &mut Vec<Fetched>) -> Option<Input> {
         let pending = session_gate::pass(self, pending)?;
+        let pending = first_commit::pass(self, pending)?;
         let write = bulk_writes::write_of(&pending);
         if let Some(refusal) = self.refusal_for_space(&pending.request) {
             refuse_request(pending.answer, refusal);

@@ -16,6 +16,7 @@ mod failures;
 mod file_data;
 mod formats;
 mod fsck;
+mod full_node;
 mod groups;
 mod growth;
 mod headroom;

@@ -16,7 +16,7 @@ use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 
-use super::Driver;
+use super::{Driver, PENDING_REQUESTS_MAX};
 
 /// A voter that has not responded for this long does not count as having space.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,12 +27,17 @@ const SLOW_VOTER_TIMEOUT: Duration = Duration::from_secs(15);
 impl<R: Runtime> Driver<R> {
     /// P10: refuses a request if the leader's disk or log is full, or the disks of too many voters are.
     pub(super) fn refusal_for_space(&self, request: &Request) -> Option<Refusal> {
-        if self.leading.is_none()
-            || full::is_accepted(&request.body) && !self.zeroing_allocates(request)
-        {
-            return None;
+        if self.leading.is_none() {
+            return self.refusal_before_first_commit(request);
         }
         let (state, now) = (self.replica.state(), self.runtime.now().mono);
+        if full::is_accepted(&request.body) && !self.zeroing_allocates(request) {
+            // Deletes pile up behind entries that a full voter cannot store, and must leave room for reads.
+            let is_crowded = self.askers.len() >= PENDING_REQUESTS_MAX / 4
+                && matches!(request.body.plain(), RequestBody::DataOp(_))
+                && !self.full_nodes.all(now).is_empty();
+            return is_crowded.then_some(Refusal::Busy);
+        }
         let full = state.reserve_only();
         if full || !self.full_nodes.all(now).is_empty() {
             let (with_space, half) = (
@@ -55,6 +60,17 @@ impl<R: Runtime> Driver<R> {
         }
         // New work would only queue in memory, so the client waits and retries instead.
         state.log_is_full().then_some(Refusal::Busy)
+    }
+
+    /// A leader whose quorum needs a full voter may never commit. Its writes fail for lack of space, and do not time out.
+    fn refusal_before_first_commit(&self, request: &Request) -> Option<Refusal> {
+        let (first, now) = (self.first_commit.as_ref()?, self.runtime.now().mono);
+        let half = self.replica.state().voters().len() / 2;
+        let lacks_space = !full::is_accepted(&request.body)
+            && now.since(first.awaited_since) >= SLOW_VOTER_TIMEOUT
+            && self.replica.hears_majority()
+            && self.voters_with_space(SLOW_VOTER_TIMEOUT).len() <= half;
+        lacks_space.then_some(Refusal::ReserveOnly)
     }
 
     /// Such requests could use up the reserve, and stall the log ahead of the sweep that would free space.

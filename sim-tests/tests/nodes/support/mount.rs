@@ -109,6 +109,16 @@ impl Mount {
 
     /// Writes into an existing file of the root directory, and syncs it.
     pub(crate) async fn overwrite(&self, name: &str, offset: usize, content: &[u8]) {
+        let written = self.try_overwrite(name, offset, content).await;
+        written.expect("write and fsync succeed");
+    }
+
+    pub(crate) async fn try_overwrite(
+        &self,
+        name: &str,
+        offset: usize,
+        content: &[u8],
+    ) -> Result<(), FsError> {
         let (dir, name) = (self.root, name.into());
         let found = self.call(Call::Lookup { dir, name }).await;
         let Ok(Reply::Attr(attr)) = found else {
@@ -126,14 +136,15 @@ impl Mount {
             data: Bytes::copy_from_slice(content),
             mapped: false,
         };
-        self.call(write).await.expect("write succeeds");
+        let wrote = self.call(write).await;
         let sync = Call::Sync {
             ino,
             handle: Some(handle),
             data_only: false,
         };
-        self.call(sync).await.expect("fsync succeeds");
+        let synced = self.call(sync).await;
         self.release(ino, handle).await;
+        wrote.and(synced).map(drop)
     }
 
     /// Makes the first bytes of a file a hole.
