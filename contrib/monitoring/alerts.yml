@@ -22,8 +22,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} groups have no quorum."
-          description: "Start the nodes that `polyfs status` lists as unreachable."
+          summary: "{{ $value }} groups have no quorum, or do not serve their mounts."
+          description: "Run `polyfs status` for the cause, and start the nodes that it lists as unreachable."
       - alert: PolyFSBlocksLost
         expr: max by (job) (polyfs_cluster_lost_blocks) > 0
         for: 30s
@@ -128,6 +128,13 @@ groups:
         annotations:
           summary: "Operations on {{ $labels.volume }} on {{ $labels.host }} are waiting."
           description: "Run `polyfs doctor` on that host."
+      - alert: PolyFSCallsStuck
+        expr: max by (job, volume, cause, node) (polyfs_mount_stuck_seconds)
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls on {{ $labels.volume }} are stuck or failing. Cause: {{ $labels.cause }} {{ $labels.node }}"
+          description: "Run `polyfs status` for the mounts and the fix."
       - alert: PolyFSMountErrors
         expr: max by (job, volume, host, mountpoint) (increase(polyfs_mount_io_errors_total[10m])) > 0
         labels: {severity: warning}
@@ -135,7 +142,10 @@ groups:
           summary: "Operations on {{ $labels.volume }} on {{ $labels.host }} failed with EIO."
           description: "Read the log of the mount."
       - alert: PolyFSWritesLost
-        expr: max by (job, volume, host, mountpoint) (increase(polyfs_mount_write_losses_total[1h])) > 0
+        # The counter covers mounts and clusters below feature level 10.
+        expr: >-
+          min by (job, volume, host, mountpoint) (polyfs_mount_write_loss_age_seconds) < 3600
+          or max by (job, volume, host, mountpoint) (increase(polyfs_mount_write_losses_total[1h])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Buffered writes to {{ $labels.volume }} on {{ $labels.host }} were lost."

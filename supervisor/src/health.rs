@@ -82,10 +82,12 @@ impl Status {
         self.health != "unavailable"
     }
 
-    /// Stalled commits alone are no outage: a replica may be catching up, which a restart would interrupt.
+    /// Stalled commits alone are no outage: a replica may be catching up, which a restart would interrupt. Nor are the
+    /// failing reads of a mount, while restarts could still cost a quorum.
     pub(crate) fn is_outage(&self) -> bool {
         let has = |code: &str| self.codes.iter().any(|it| it == code);
-        !self.is_available() && (!has("commits_stalled") || has("no_quorum"))
+        let has_quorum = (has("commits_stalled") || has("reads_failing")) && !has("no_quorum");
+        !self.is_available() && !has_quorum
     }
 
     /// Whether any one machine may stop at this instant.
@@ -227,13 +229,15 @@ mod tests {
     }
 
     #[test]
-    fn stalled_commits_alone_are_no_outage() {
-        let mut status = status("unavailable", "alive", 3);
-        assert!(status.is_outage());
-        status.codes.push("commits_stalled".into());
-        assert!(!status.is_outage() && status.allows_restart(B).is_err());
-        status.codes.push("no_quorum".into());
-        assert!(status.is_outage());
+    fn stalled_commits_or_failing_reads_alone_are_no_outage() {
+        for code in ["commits_stalled", "reads_failing"] {
+            let mut status = status("unavailable", "alive", 3);
+            assert!(status.is_outage());
+            status.codes.push(code.into());
+            assert!(!status.is_outage() && status.allows_restart(B).is_err());
+            status.codes.push("no_quorum".into());
+            assert!(status.is_outage());
+        }
     }
 
     #[test]

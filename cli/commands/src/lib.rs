@@ -37,6 +37,7 @@ mod mirror;
 mod mirror_status;
 mod mount;
 mod mount_guard;
+mod mount_health;
 mod mount_helper;
 mod node;
 mod node_names;

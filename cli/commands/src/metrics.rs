@@ -5,6 +5,7 @@
 pub(crate) mod deferral;
 mod exposition;
 pub(crate) mod live;
+mod mount_health;
 mod policies;
 mod series;
 
@@ -166,6 +167,10 @@ impl Exporter {
             };
             is_reachable = true;
             series::cluster(out, &status);
+            let level = status.level.current;
+            if let Some(health) = polyfs_access::mount_health::list(access, level).await {
+                mount_health::series(out, &health);
+            }
             if status.level.current >= Level::ERASURE
                 && let Ok(blocks) = volume::erasure::status(access).await
             {

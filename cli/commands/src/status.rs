@@ -32,6 +32,7 @@ use crate::backup_status::Backups;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
+use crate::mount_health::Mounts;
 use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;
@@ -127,6 +128,7 @@ pub(crate) struct Observation {
     pub(crate) hosts: Hosts,
     pub(crate) backups: Backups,
     pub(crate) placement: Placement,
+    pub(crate) mounts: Mounts,
 }
 
 impl Observation {
@@ -142,6 +144,7 @@ impl Observation {
             hosts,
             backups: Backups::default(),
             placement: Placement::default(),
+            mounts: Mounts::default(),
         }
     }
 
@@ -160,9 +163,10 @@ impl Observation {
     async fn fetch(access: &cluster::ClusterAccess, waypoints: &[String]) -> Self {
         let (known, reasons, volumes) = look_with_volumes(access).await;
         let hosts = Hosts::fetch(access, &known).await;
-        let (assessment, security) = tokio::join!(
+        let (assessment, security, mounts) = tokio::join!(
             tolerance::assess(access, (&known, &hosts), waypoints, Depth::Quick),
-            Survey::of(access, &known)
+            Survey::of(access, &known),
+            Mounts::fetch(access, &known)
         );
         Self {
             tolerance: assessment.tolerance,
@@ -172,6 +176,7 @@ impl Observation {
             hosts,
             backups: Backups::fetch(access, &known).await,
             placement: Placement::fetch(access, &known).await,
+            mounts,
             known,
             reasons,
             volumes,
@@ -226,6 +231,8 @@ impl Observation {
             warnings,
             warning_codes,
             host_problems: self.hosts.problems(),
+            mount_problems: self.mounts.problems(),
+            write_losses: self.mounts.losses(),
             volumes: self.volume_rows(),
             space: listing.and_then(volume::Listing::space),
             limit_warnings,
@@ -267,6 +274,7 @@ impl Observation {
         let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
         [
             nodes_text(&self.known, &self.reasons, &self.hosts, &self.placement),
+            self.mounts.to_text(),
             tolerance_text(&self.tolerance),
             listing.map_or_else(String::new, volume::status_text),
             self.recreated()

@@ -8,5 +8,6 @@ pub mod client;
 pub mod cluster;
 pub mod executor;
 pub mod metrics;
+pub mod mount_health;
 pub mod open_files;
 pub mod snapshot_queries;

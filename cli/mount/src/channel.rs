@@ -23,7 +23,7 @@ const PACKET_BYTES_MAX: usize = 128 << 10;
 /// JSON needs up to six bytes for a character.
 const ERROR_CHARS_MAX: usize = PACKET_BYTES_MAX / 8;
 
-/// From the keeper. A worker's first command is `Mount`, `Recover` or `Upgrade`.
+/// From the keeper. A worker's first command is `Mount`, `Recover`, `Upgrade` or `ReportLoss`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Mount,
@@ -41,6 +41,8 @@ pub(crate) enum Command {
     Serve,
     /// The keeper has received a signal to end.
     Stop,
+    /// Tell the master that the last worker has lost writes, and exit.
+    ReportLoss(Inheritance),
 }
 
 /// From a worker.

@@ -25,6 +25,8 @@ use crate::{reload, upgrade};
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// A restarted worker that takes longer is replaced. It gives up sooner by itself, unless it hangs.
 const START_LIMIT: Duration = Duration::from_secs(60);
+/// A mount that ends after a crash waits this long for the master to record its loss.
+const REPORT_LIMIT: Duration = Duration::from_secs(5);
 /// How often a keeper checks on a mount that lacks a worker or a socket.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -252,11 +254,32 @@ impl Keeper {
         }
         self.connection.detach()?;
         let files = self.connection.unsaved_files()?;
+        if files > 0 || self.connection.has_unreported_loss()? {
+            self.report_loss().await;
+        }
         ensure!(
             files == 0,
             "unmounted without saving all writes: the worker crashed; files affected: {files}"
         );
         Ok(())
+    }
+
+    /// Starts a last worker that tells the master of a loss, because no successor will.
+    async fn report_loss(&self) {
+        let report = async {
+            let path = self.connection.info().path();
+            let mut worker = self.launcher.start(Binary::Current, Some(path))?;
+            worker.send(&Command::ReportLoss(self.inheritance.clone()), &[]);
+            let report = tokio::time::timeout(REPORT_LIMIT, worker.receive()).await;
+            worker.kill().await;
+            match report {
+                Ok(Some((Report::Finished(failure), _))) => Failure::check(failure),
+                _ => bail!("the cluster did not respond in time"),
+            }
+        };
+        if let Err(error) = report.await {
+            tracing::warn!(%error, "cannot report the lost writes to the master; no alert will fire");
+        }
     }
 
     /// Returns a serving worker, or `None` if the mount is to end.

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use polyfs_access::metrics::{COMMAND_BYTES_MAX, label};
 use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::metrics::{clock, request};
-use polyfs_driver::{ClientHandle, meter};
+use polyfs_driver::{ClientHandle, health, meter};
 use polyfs_net::Runtime as _;
 use polyfs_net::wire::{Call, Refused, Reply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::metrics::{MountLabels, MountReport, MountSample};
+use polyfs_schema::mount_health::MountName;
 
 use crate::config::MountConfig;
 
@@ -35,6 +36,7 @@ pub(crate) fn start(client: &ClientHandle, access: &ClusterAccess, options: &Mou
         ..labels(&options.volume, &options.mountpoint)
     };
     meter::start(client, clock);
+    health::set_name(client, &labels.host, &labels.mountpoint);
     access
         .runtime()
         .spawn(run(client.clone(), access.clone(), None, labels));
@@ -48,13 +50,22 @@ pub(crate) fn start_inside(
     volume: &str,
     mountpoint: &Path,
 ) {
+    let labels = labels(volume, mountpoint);
     meter::start(client, clock);
-    access.runtime().spawn(run(
-        client.clone(),
-        access.clone(),
-        Some(store),
-        labels(volume, mountpoint),
-    ));
+    health::set_name(client, &labels.host, &labels.mountpoint);
+    access
+        .runtime()
+        .spawn(run(client.clone(), access.clone(), Some(store), labels));
+}
+
+/// The name of a mount in its reports to the master.
+pub(crate) fn mount_name(options: &MountConfig) -> MountName {
+    let (labels, mut name) = (
+        labels(&options.volume, &options.mountpoint),
+        MountName::default(),
+    );
+    (name.volume, name.host, name.mountpoint) = (labels.volume, labels.host, labels.mountpoint);
+    name
 }
 
 fn labels(volume: &str, mountpoint: &Path) -> MountLabels {

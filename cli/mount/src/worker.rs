@@ -14,6 +14,7 @@ use nix::sys::signal::{SigSet, Signal};
 use polyfs_connect::client;
 use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::executor;
+use polyfs_connect::mount_health::report_loss;
 use polyfs_fuse::Mounted;
 use polyfs_fuse::worker::{Connection, Handover, Record, Worker};
 use polyfs_runtime_tokio::Credentials;
@@ -113,6 +114,12 @@ async fn work(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
         }
         (Command::Upgrade(inheritance), attached) => {
             adopt(options, keeper, inheritance, attached).await?
+        }
+        (Command::ReportLoss(inheritance), _) => {
+            let access = reach_again(options, &inheritance).await?;
+            let is_recorded = report_loss(access, reporter::mount_name(options)).await;
+            ensure!(is_recorded, "the master did not record the loss");
+            return Ok(());
         }
         (command, _) => bail!("unexpected first command from the keeper: {command:?}"),
     };

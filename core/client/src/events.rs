@@ -148,6 +148,9 @@ fn on_request_event(parts: &mut Parts, event: RequestEvent) {
 }
 
 fn on_session_event(parts: &mut Parts, event: SessionEvent) {
+    if let SessionEvent::Opened { .. } | SessionEvent::Reconfirmed = event {
+        parts.requests.troubles.note_session(parts.env.now.mono);
+    }
     match event {
         SessionEvent::Opened { root } => {
             parts.metadata.hints.paths.root = Some(root);

@@ -64,6 +64,7 @@ use core::time::Duration;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::level::Level;
+use polyfs_schema::mount_health::Trouble;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now};
@@ -273,6 +274,7 @@ impl Client {
     pub fn handle_input(&mut self, now: Now, input: Input) {
         self.parts.env.now = now;
         self.parts.metadata.hints.set_clock(now.wall);
+        self.parts.requests.troubles.note_input(now.mono);
         self.handover.handle(&mut self.parts, input);
     }
 
@@ -403,6 +405,18 @@ impl Client {
     /// What a running call on the inode `ino` waits for. It scans the open requests, and changes nothing.
     pub fn wait_of(&mut self, id: CallId, ino: Option<Ino>) -> Option<Wait> {
         calls::waits::find(&mut self.parts, id, ino)
+    }
+
+    /// The requests that are stuck on the cluster or that it has recently failed, as of the last input. The driver must tick
+    /// every second unless the client [is dormant](Self::is_dormant): a longer gap counts as a pause of the process.
+    pub fn troubles(&mut self) -> Vec<Trouble> {
+        requests::troubles::list(&self.parts.request_context())
+    }
+
+    /// The name of the mounted volume.
+    #[must_use]
+    pub fn volume(&self) -> &str {
+        &self.parts.env.config.volume
     }
 
     /// Why a call on the inode `ino` has just failed with EIO.

@@ -119,6 +119,11 @@ impl RegionMap {
             .collect();
     }
 
+    /// The node believed to lead a region.
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.lines.get(&group)?.leader
+    }
+
     /// The region believed to hold a place.
     pub(super) fn find(&self, space: Space, place: Place) -> Option<&RegionLine> {
         let (_, group) = self

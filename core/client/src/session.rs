@@ -385,6 +385,7 @@ impl Session {
             // A mount never sends these requests.
             MasterReply::Status(_)
             | MasterReply::TypedStatus(..)
+            | MasterReply::MountHealth(_)
             | MasterReply::Joined(_)
             | MasterReply::ComeBackEmpty
             | MasterReply::Removed

@@ -24,6 +24,7 @@ mod leaders;
 mod level;
 mod locality;
 mod members;
+mod mount_problems;
 mod mounts;
 mod moves;
 mod quorums;

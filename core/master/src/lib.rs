@@ -18,6 +18,7 @@ pub mod events;
 mod goals;
 pub mod join;
 pub mod mirrors;
+pub mod mount_reports;
 pub mod peers;
 pub mod placement;
 pub mod session_ends;

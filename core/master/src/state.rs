@@ -15,6 +15,7 @@ mod successors;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
+pub mod write_losses;
 pub mod writers;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,8 @@ pub struct MasterState {
     pub events: BTreeMap<u64, Event>,
     /// What nodes and agents have reported about their hosts.
     pub(crate) hosts: hosts::HostTable,
+    /// The mounts that have recently lost writes.
+    write_losses: write_losses::LossTable,
     /// The nodes that have tags.
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
@@ -193,6 +196,7 @@ impl MasterState {
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
             hosts: SortedMap::new(),
+            write_losses: SortedMap::new(),
             tags: BTreeMap::new(),
             applying_at: None,
         }
@@ -363,6 +367,7 @@ impl MasterState {
             Entry::Backup(entry) => self.catalog.record_backup(entry),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
+            Entry::WritesLost(id, loss) => write_losses::apply(&mut self.write_losses, id, loss),
             Entry::Tell { topic, what, why } => {
                 self.record_event_text(topic, what, why);
                 Reply::Done
@@ -584,6 +589,7 @@ impl MasterState {
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
         let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
         let hosts = self.hosts.iter();
+        let losses = self.write_losses.iter();
         let absences = self.absences.iter();
         let epochs = self.catalog.writer_epochs().iter();
         let pools = self.catalog.pools.iter();
@@ -653,6 +659,7 @@ impl MasterState {
             .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
+            .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
             .chain(events)
             .chain([Piece::Level(self.level)])
     }
@@ -695,6 +702,7 @@ impl MasterState {
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Host(key, value) => drop(state.hosts.insert(key, value)),
+                Piece::WriteLosses(id, value) => drop(state.write_losses.insert(id, value)),
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),

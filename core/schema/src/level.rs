@@ -114,6 +114,8 @@ impl Level {
     pub const TYPED_REASONS: Self = Self(10);
     /// A heartbeat carries its optional parts as extensions.
     pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
+    /// Mounts report stuck calls, failed calls and lost writes to the master.
+    pub const MOUNT_HEALTH: Self = Self(10);
 }
 
 impl fmt::Display for Level {

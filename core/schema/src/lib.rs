@@ -56,6 +56,7 @@ pub mod messages;
 pub mod meta;
 pub mod metrics;
 pub mod mirror;
+pub mod mount_health;
 pub mod node;
 pub mod old_pages;
 pub mod op_batch;

@@ -293,6 +293,8 @@ pub enum Entry {
     Pool(VolumeId, super::pool::PoolEntry),
     /// Like [`Self::SetDead`], but its event names an admin command as the cause. Level 10.
     MarkDead(NodeId),
+    /// Records that a mount has lost writes, and drops the oldest records. Level 10.
+    WritesLost(VolumeId, super::mount_health::WriteLoss),
 }
 
 impl Entry {

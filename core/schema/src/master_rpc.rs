@@ -89,6 +89,8 @@ pub enum MasterRequest {
     },
     /// [`Self::Status`], whose response is [`MasterReply::TypedStatus`]. Level 10.
     TypedStatus,
+    /// Reports or lists the troubles of mounts. Level 10.
+    MountHealth(super::mount_health::MountHealthRequest),
 }
 
 impl MasterRequest {
@@ -192,4 +194,6 @@ pub enum MasterReply {
     },
     /// The cluster's status with an empty `why`, and the reasons that replace it. Level 10.
     TypedStatus(ClusterStatus, Vec<CodedReason>),
+    /// The response to [`MasterRequest::MountHealth`].
+    MountHealth(super::mount_health::MountHealthReply),
 }

@@ -181,6 +181,8 @@ pub enum Piece {
     Claim(VolumeId, super::volume::claim::Claim),
     /// A volume's declared options, if it has any. Level 10.
     Declaration(VolumeId, super::volume::declaration::Declaration),
+    /// The recent losses of writes on a volume, oldest first. Level 10.
+    WriteLosses(VolumeId, Vec<super::mount_health::WriteLoss>),
 }
 
 impl Group {

@@ -27,6 +27,8 @@ const LISTING: u64 = 1 << 5;
 const SESSION: u64 = 1 << 6;
 /// The slot has an inode in `.snapshots`, its snapshot's era, and the kernel's lookup count.
 const LOOKUPS: u64 = 1 << 7;
+/// The master has yet to record a loss of writes.
+const UNREPORTED_LOSS: u64 = 1 << 8;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,7 @@ pub(crate) struct Journal {
     listings: SortedMap<Handle, (usize, Ino)>,
     session: Option<(usize, SessionId)>,
     lookups: SortedMap<Ino, (usize, Era, u64)>,
+    unreported_loss: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -97,7 +100,7 @@ impl Journal {
         let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
         let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
         let (mut listings, mut session) = (SortedMap::new(), None);
-        let mut lookups = SortedMap::new();
+        let (mut lookups, mut unreported_loss) = (SortedMap::new(), None);
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
@@ -117,6 +120,8 @@ impl Journal {
                 session = Some((index, SessionId(ino)));
             } else if flags & LOOKUPS != 0 {
                 lookups.insert(Ino(ino), (index, Era(handle), reopened));
+            } else if flags & UNREPORTED_LOSS != 0 {
+                unreported_loss = Some(index);
             } else {
                 free.push(index);
             }
@@ -133,6 +138,7 @@ impl Journal {
             listings,
             session,
             lookups,
+            unreported_loss,
         })
     }
 
@@ -146,6 +152,19 @@ impl Journal {
             .map_or_else(|| self.slots.allocate(), |(index, _)| index);
         self.slots.write(index, [SESSION, session.0, 0, 0]);
         self.session = Some((index, session));
+    }
+
+    pub(crate) const fn has_unreported_loss(&self) -> bool {
+        self.unreported_loss.is_some()
+    }
+
+    pub(crate) fn set_unreported_loss(&mut self, is_unreported: bool) {
+        if !is_unreported && let Some(index) = self.unreported_loss.take() {
+            self.slots.release(index);
+        } else if is_unreported && self.unreported_loss.is_none() {
+            let index = *self.unreported_loss.insert(self.slots.allocate());
+            self.slots.write(index, [UNREPORTED_LOSS, 0, 0, 0]);
+        }
     }
 
     pub(crate) fn lookups(&self, ino: Ino) -> Option<(Era, u64)> {
@@ -264,14 +283,16 @@ mod tests {
             journal.remove_file(Handle(step % 11));
             journal.set_unsaved(Ino(step % 5), step % 3 != 0);
             journal.set_session(SessionId(step));
+            journal.set_unreported_loss(step % 4 < 2);
             let next = Journal::load(&memory).unwrap();
             assert_eq!(next.session(), Some(SessionId(step)));
+            assert_eq!(next.has_unreported_loss(), step % 4 < 2);
             assert_eq!(
                 (next.files(), next.unsaved()),
                 (journal.files(), journal.unsaved())
             );
             journal = next;
         }
-        assert!(journal.slots.len <= 7 + 5 + 1);
+        assert!(journal.slots.len <= 7 + 5 + 2);
     }
 }

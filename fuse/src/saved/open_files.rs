@@ -101,6 +101,14 @@ impl OpenFiles {
         }
     }
 
+    pub(crate) fn has_unreported_loss(&self) -> bool {
+        self.journal.lock().has_unreported_loss()
+    }
+
+    pub(crate) fn set_unreported_loss(&self, is_unreported: bool) {
+        self.journal.lock().set_unreported_loss(is_unreported);
+    }
+
     /// Call before the kernel learns that this handle may use its cached listing.
     pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
         self.journal.lock().add_listing(dir, handle);

@@ -73,6 +73,14 @@ impl Connection {
         Ok(Journal::load(&self.journal)?.unsaved().len())
     }
 
+    /// Whether a dead worker had lost writes, and the master had yet to record that.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn has_unreported_loss(&self) -> io::Result<bool> {
+        Ok(Journal::load(&self.journal)?.has_unreported_loss())
+    }
+
     /// A dead worker's latest session, which proves the mount's writer epoch. `None` if its release did not record that.
     ///
     /// # Errors

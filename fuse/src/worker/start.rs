@@ -134,6 +134,12 @@ impl Worker {
         self.cx
             .client
             .on_session(Box::new(move |session| journal.set_session(session)));
+        let journal = Arc::clone(&files);
+        polyfs_driver::health::on_unreported_loss(
+            &self.cx.client,
+            files.has_unreported_loss(),
+            Box::new(move |is_unreported| journal.set_unreported_loss(is_unreported)),
+        );
         if self.follows_crash {
             self.apply_crash(&files);
             // The crashed worker's cached names are unknown, so they must expire.

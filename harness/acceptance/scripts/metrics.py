@@ -3,8 +3,10 @@
 Usage: metrics.py POLYFS PROMETHEUS_BIN REPOSITORY PROMETHEUS_ADDRESS HTTP_ADDRESS=PID...
 """
 
+import contextlib
 import fcntl
 import json
+import mmap
 import os
 import re
 import signal
@@ -104,7 +106,7 @@ def check_rules() -> None:
         + sync
         + '{le="1"}',
         "1x40": "cluster_unavailable_groups cluster_repair_backlog_groups node_capacity_bytes node_disk_stalled "
-        "cluster_lost_blocks cluster_degraded_blocks backup_age_limit_seconds "
+        "cluster_lost_blocks cluster_degraded_blocks backup_age_limit_seconds mount_stuck_seconds "
         'node_info node_leaders volume_files volume_quota_files mirror_running cluster_mounts{job="other"}',
         "0+99x40": "node_damaged_replicas_total node_elections_total mirror_lag_seconds mount_io_errors_total "
         "backup_age_seconds mount_write_losses_total mount_oldest_operation_seconds "
@@ -169,6 +171,31 @@ def check_values() -> None:
     expect("polyfs_backup_age_seconds < polyfs_backup_age_limit_seconds")
 
 
+def check_loss() -> None:
+    """A mount loses a write in a crash of its worker and exits, too soon for its own counter to be scraped."""
+    Path("m3").mkdir()
+    with subprocess.Popen(
+        [POLYFS, "mount", "m3", "--volume", "web"], stdout=subprocess.PIPE
+    ) as keeper:
+        try:
+            until("the mount", lambda: os.path.ismount("m3"))
+            children = Path(f"/proc/{keeper.pid}/task/{keeper.pid}/children")
+            worker = max(
+                children.read_text().split(),
+                key=lambda it: len(os.listdir(f"/proc/{it}/task")),
+            )
+            # Write-back may have saved the data on a busy machine, but the store through the mapping is always lost.
+            with contextlib.suppress(OSError), open("m3/lost", "w+b", 0) as file:
+                file.write(b"x" * 100000)
+                with mmap.mmap(file.fileno(), 0) as mapping:
+                    mapping[0] = 1
+                    os.kill(int(worker), signal.SIGKILL)
+                    mapping.flush()
+        finally:
+            keeper.terminate()
+    expect('ALERTS{alertname="PolyFSWritesLost",volume="web",mountpoint=~".*/m3"}')
+
+
 def check_names() -> None:
     """The manual lists every metric, and the rules and panels use only existing ones."""
     until("a complete scrape", lambda: "polyfs_mirror_lag_seconds" in scrape(2))
@@ -179,7 +206,9 @@ def check_names() -> None:
     for name in set(
         re.findall(r"polyfs_\w+", RULES.read_text() + DASHBOARD.read_text())
     ):
-        expect(name)
+        # No call is stuck here.
+        if name != "polyfs_mount_stuck_seconds":
+            expect(name)
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         for target in panel["targets"]:
             expect(
@@ -232,6 +261,7 @@ def check() -> None:
     os.kill(PIDS[0], signal.SIGKILL)
     killed = time.time()
     check_values()
+    check_loss()
     check_names()
     check_top()
     firing = 'ALERTS{alertname="PolyFSNodeDown",alertstate="firing"}'

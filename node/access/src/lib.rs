@@ -13,6 +13,7 @@ mod link_usage;
 mod local_node;
 pub mod metrics;
 pub mod mirrors;
+pub mod mount_health;
 pub mod placement;
 pub mod rollback;
 pub mod scrub;

@@ -84,7 +84,10 @@ impl Headless {
             let regions = List { named, more: 0 };
             reasons.push(HealthReason::LeaderlessRegions { regions });
         }
-        reasons.push(HealthReason::RecoveryHint);
+        reasons.push(match reachable > 0 && missing.is_empty() {
+            true => HealthReason::NoElection,
+            false => HealthReason::RecoveryHint,
+        });
         reasons
     }
 

@@ -9,6 +9,7 @@
 pub mod disk_cache;
 mod error;
 mod handle;
+pub mod health;
 mod link_samples;
 mod losses;
 pub mod meter;
@@ -188,9 +189,11 @@ fn start_on<R: Runtime>(
     client.minimise_idle_traffic();
     replica_links::connect_at_start(access);
     let inner = Inner {
+        discards: client.write_losses(),
         client,
         waiting: SortedMap::new(),
         meter: meter::Meter::default(),
+        reporter: health::Reporter::default(),
         next_call: 0,
         armed: None,
         mounted,
@@ -229,6 +232,9 @@ struct Inner {
     client: Client,
     waiting: SortedMap<CallId, (Done, Option<meter::Started>)>,
     meter: meter::Meter,
+    reporter: health::Reporter,
+    /// [`Client::write_losses`] after the last input.
+    discards: u64,
     next_call: u64,
     /// When the timer task wakes.
     armed: Option<Instant>,
@@ -301,7 +307,7 @@ impl<R: Runtime> Driver<R> {
             Effect::Gone(gone) => {
                 let session = SessionId(self.session.load(Ordering::Acquire));
                 self.access.sessions().forget(session);
-                gone.into_iter().for_each(|gone| gone());
+                self.report_last_loss(|| gone.into_iter().for_each(|gone| gone()));
             }
             Effect::Suspended(done, result) => done(result),
             Effect::Report(notice) => self.losses.report(&notice),
@@ -490,6 +496,7 @@ impl<R: Runtime> Driver<R> {
                 sample_at = now + LINK_SAMPLE_INTERVAL;
                 self.sample_links();
             }
+            self.report_health(now);
             let (pause, is_dormant) = {
                 let mut inner = self.inner.lock();
                 if inner.over {
@@ -503,7 +510,8 @@ impl<R: Runtime> Driver<R> {
                 }
                 inner.armed = inner.client.poll_timeout().map(|(at, _)| at);
                 let pause = inner.armed.map_or(IDLE, |at| at.since(now));
-                (pause, inner.client.is_dormant() && !pause.is_zero())
+                let is_dormant = inner.client.is_dormant() && !inner.reporter.is_active(now);
+                (pause, is_dormant && !pause.is_zero())
             };
             let (runtime, woken) = (self.access.runtime(), self.wakeup.notified());
             let slept = match is_dormant {
@@ -531,9 +539,16 @@ impl Inner {
         self.client.handle_input(now, input);
         let mut effects = self.drain();
         // Notices go first: the process may exit as soon as it learns that the unmount is over.
-        let notices = std::iter::from_fn(|| self.client.poll_notice());
-        let notices = notices.inspect(|notice| losses.record(notice));
-        effects.splice(..0, notices.map(Effect::Report));
+        let notices = Vec::from_iter(std::iter::from_fn(|| self.client.poll_notice()));
+        for notice in &notices {
+            losses.record(notice, &mut self.reporter);
+        }
+        // A crashed predecessor's writes, and refused pages of a mapping, have no notice.
+        let discards = std::mem::replace(&mut self.discards, self.client.write_losses());
+        if discards < self.discards && notices.is_empty() {
+            losses.add(&mut self.reporter);
+        }
+        effects.splice(..0, notices.into_iter().map(Effect::Report));
         let next_timeout = self.client.poll_timeout().map(|(at, _)| at);
         let is_closer = next_timeout.is_some_and(|at| self.armed.is_none_or(|armed| at < armed));
         // A cancelled timer must not wake an idle process.

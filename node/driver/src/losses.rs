@@ -9,6 +9,7 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_schema::escape::escaped;
 
 use super::InodeCallback;
+use crate::health::Reporter;
 
 /// The log target of these messages. Each names a different file, so a rate limiter must let all of them through.
 pub const LOSS_LOG_TARGET: &str = "polyfs_node::client::losses";
@@ -36,15 +37,24 @@ impl Losses {
     }
 
     /// Called under the client's lock, so that an unmount cannot finish before its losses are known.
-    pub(super) fn record(&self, notice: &Notice) {
+    pub(super) fn record(&self, notice: &Notice, reporter: &mut Reporter) {
         let is_harmless = matches!(
             notice.loss,
             None | Some(LossCause::Deleted | LossCause::IncompleteCall)
         );
-        *self.count.lock() += u64::from(!is_harmless);
-        if let Some(lost) = self.at_unmount.lock().as_mut().filter(|_| !is_harmless) {
+        if is_harmless {
+            return;
+        }
+        self.add(reporter);
+        if let Some(lost) = self.at_unmount.lock().as_mut() {
             lost.insert(notice.path.clone());
         }
+    }
+
+    /// Counts a loss for the metrics and the master.
+    pub(super) fn add(&self, reporter: &mut Reporter) {
+        *self.count.lock() += 1;
+        reporter.note_loss();
     }
 
     pub(super) fn report(&self, notice: &Notice) {

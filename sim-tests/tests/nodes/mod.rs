@@ -31,6 +31,7 @@ mod lone_payloads;
 mod master_state;
 mod memory;
 mod missing_files;
+mod mount_health;
 mod old_pages;
 mod outside;
 mod pacing;

@@ -15,6 +15,7 @@ use crate::cluster::ClusterAccess;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
+use crate::mount_health::Mounts;
 use crate::policy::Placement;
 use crate::secure::{SecurityWarning, Survey};
 use crate::status::report::StatusReport;
@@ -79,13 +80,14 @@ impl Facts {
     pub(crate) async fn gather(access: &ClusterAccess, waypoints: &[String], depth: Depth) -> Self {
         let (known, reasons, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
-        let (security, blocks, mirrors, hosts, backups, placement) = tokio::join!(
+        let (security, blocks, mirrors, hosts, backups, placement, mounts) = tokio::join!(
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known),
             Hosts::fetch(access, &known),
             Backups::fetch(access, &known),
-            Placement::fetch(access, &known)
+            Placement::fetch(access, &known),
+            Mounts::fetch(access, &known)
         );
         let mut assessment = tolerance::assess(access, (&known, &hosts), waypoints, depth).await;
         for node in &mut nodes {
@@ -102,6 +104,7 @@ impl Facts {
             hosts,
             backups,
             placement,
+            mounts,
         };
         Self {
             status: observed.report(),

@@ -18,6 +18,9 @@ const QUOTA_WARNING_PERCENT: u128 = 90;
 
 pub(crate) fn headline(facts: &Facts) -> &'static str {
     match (&facts.known, facts.status.health) {
+        (ClusterView::Headless(_), _) if all_respond(facts) => {
+            "All nodes respond, but they have no master. Check their disks, load and links."
+        }
         (ClusterView::Headless(_), _) => {
             "The cluster has no quorum. It resumes by itself when enough nodes are back."
         }
@@ -30,12 +33,30 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
         {
             "A volume with one replica is unavailable. All other data is available."
         }
+        (_, Verdict::Degraded) if facts.reasons.iter().any(is_about_calls) => {
+            "Calls of some mounts are stuck or have failed."
+        }
         (_, Verdict::Degraded) => "All data is available, with reduced redundancy.",
         _ if facts.status.erasure.is_some_and(|it| it.lost_blocks > 0) => {
             "Some data is unavailable until the nodes with its shards are back."
         }
+        _ if all_respond(facts) => "Some data is unavailable, although all nodes respond.",
         _ => "Some data is unavailable until its groups have a quorum again.",
     }
+}
+
+fn all_respond(facts: &Facts) -> bool {
+    !facts.nodes.is_empty() && facts.nodes.iter().all(|it| it.response.is_some())
+}
+
+const fn is_about_calls(reason: &HealthReason) -> bool {
+    matches!(
+        reason,
+        HealthReason::CallsWaitForNode { .. }
+            | HealthReason::CallsWaitForDisk { .. }
+            | HealthReason::CallsWaitForLink { .. }
+            | HealthReason::CallsWaitForLeader { .. }
+    )
 }
 
 pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
@@ -70,15 +91,24 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
     let warning = |fix: Fix<'_>| problem.warning(reason.to_string(), fix);
     let fail = |remedy: Remedy| problem.error(reason.to_string(), remedy);
     let warn = |remedy: Remedy| problem.warning(reason.to_string(), remedy);
+    if let Some(remedy) = partial_failure_fix(facts, reason) {
+        return Some(fail(remedy));
+    }
     Some(match reason {
         HealthReason::NodeUnreachable { .. }
         | HealthReason::NodesUnreachable { .. }
         | HealthReason::LeaderlessRegions { .. }
+        | HealthReason::NoElection
         | HealthReason::SingleVoterGroups { .. } => return None,
+        HealthReason::RecoveryHint if all_respond(facts) => return None,
         HealthReason::RecoveryHint => problem.warning(
             "without the missing nodes, only a recovery restores the quorum".into(),
             Remedy::Recover,
         ),
+        HealthReason::DataUnreadable { .. } => warning((
+            "Find the affected files, and restore or delete them.",
+            "polyfs fsck",
+        )),
         HealthReason::MasterUnreachable { .. }
         | HealthReason::NoQuorum { .. }
         | HealthReason::CommitsStalled { .. }
@@ -148,6 +178,22 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
         _ => warn(redundancy_fix(facts, reason)),
     })
+}
+
+/// The fix for an outage that starting nodes would not end.
+fn partial_failure_fix(facts: &Facts, reason: &HealthReason) -> Option<Remedy> {
+    use HealthReason::{CommitsStalled, MasterUnreachable, NoQuorum, ReadsFailing};
+    match reason {
+        MasterUnreachable { .. } | NoQuorum { .. } | CommitsStalled { .. } => {
+            let advice = "All nodes respond, so look for slow or full disks, overloaded processors and lossy links.";
+            all_respond(facts).then_some(Remedy::ReadLogs(advice))
+        }
+        _ if is_about_calls(reason) || matches!(reason, ReadsFailing { .. }) => {
+            let advice = "List the affected mounts, and what each waits for.";
+            Some((advice, "polyfs status").into())
+        }
+        _ => None,
+    }
 }
 
 fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {

@@ -9,6 +9,7 @@ use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::host::{HostProblem, Reporter};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Levels;
+use polyfs_schema::messages::HealthReason;
 use polyfs_schema::status::*;
 use serde_json::json;
 
@@ -287,6 +288,24 @@ fn a_swarm_gets_its_own_commands_and_the_names_of_its_dead_hosts() {
     let (json, text) = (json!(observed.report()), observed.to_text());
     assert_eq!(json["nodes"][2]["host"], "three");
     assert!(text.contains("three") && text.contains("docker recover"));
+}
+
+#[test]
+fn no_recovery_is_advised_while_all_nodes_respond() {
+    let left = Headless {
+        cluster: ClusterId(7),
+        reachable: (1..=3).map(|id| (NodeId(id), format!("a:{id}"))).collect(),
+        unreachable: Default::default(),
+        nobody_at: Vec::new(),
+        unled: Default::default(),
+    };
+    let mut facts = facts(ClusterView::Headless(left), &[]);
+    assert!(!facts.reasons.contains(&HealthReason::RecoveryHint));
+    // An earlier master gives the hint with every lost quorum.
+    facts.reasons.push(HealthReason::RecoveryHint);
+    let found = problems(&facts);
+    assert!(found.contains("All nodes respond"), "{found}");
+    assert!(!found.contains("recover"), "{found}");
 }
 
 #[test]

@@ -123,7 +123,7 @@ pub(super) fn cluster(out: &mut Exposition, status: &ClusterStatus) {
     );
     out.gauge(
         "cluster_unavailable_groups",
-        "Groups without a quorum.",
+        "Groups that have no quorum, or do not serve their mounts.",
         regions.unavailable as f64,
     );
     out.gauge(

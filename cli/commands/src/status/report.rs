@@ -13,6 +13,7 @@ use crate::backup_status::BackupRow;
 use crate::erasure::ErasureSummary;
 use crate::hosts::HostProblemRow;
 use crate::mirror_status::MirrorRow;
+use crate::mount_health::{LossRow, ProblemRow};
 use crate::secure::SecuritySummary;
 use crate::snapshot_limit::LimitWarning;
 use crate::space::SpaceSummary;
@@ -44,6 +45,8 @@ pub(crate) struct StatusReport {
     pub(super) warnings: Vec<String>,
     pub(super) warning_codes: Vec<&'static str>,
     pub(super) host_problems: Vec<HostProblemRow>,
+    pub(super) mount_problems: Option<Vec<ProblemRow>>,
+    pub(super) write_losses: Option<Vec<LossRow>>,
     pub(crate) volumes: Option<Vec<VolumeRow>>,
     pub(super) space: Option<SpaceSummary>,
     /// The JSON has them in `warnings`.

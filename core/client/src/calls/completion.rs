@@ -13,7 +13,7 @@ use crate::diagnosis::IoCause;
 use crate::ids::RequestId;
 use crate::parts::Parts;
 use crate::requests::pending::Owner;
-use crate::requests::{admission, batching, receive, send, waits};
+use crate::requests::{admission, batching, receive, send, troubles, waits};
 use crate::routing::Route;
 
 /// Sends every request that is ready.
@@ -41,6 +41,7 @@ pub(crate) fn send_ready(parts: &mut Parts) {
 
 /// Fails a request that has no response. If a call shares it with a write-back, only the call fails.
 pub(crate) fn give_up(parts: &mut Parts, id: RequestId) {
+    troubles::on_timeout(&mut parts.request_context(), id);
     if let Some(wait) = waits::of_request(&parts.request_context(), id) {
         waits::record_failure(&mut parts.request_context(), id, IoCause::TimedOut(wait));
     }
@@ -70,6 +71,9 @@ pub(crate) fn finish(
     received: Option<(Route, Option<request::Views>)>,
 ) {
     let (route, views) = received.unzip();
+    if let Some(route) = &route {
+        troubles::on_response(&mut parts.request_context(), id, route.group, &answer);
+    }
     if let (Answer::Meta(Err(FsError::Io)) | Answer::Data(Err(FsError::Io)), Some(route)) =
         (&answer, &route)
     {

@@ -369,6 +369,7 @@ impl Mount {
                         | MasterRequest::Stats
                         | MasterRequest::Status
                         | MasterRequest::TypedStatus
+                        | MasterRequest::MountHealth(_)
                         | MasterRequest::Join(_)
                         | MasterRequest::OpenWriter(_)
                         | MasterRequest::RenewWithSettings { .. }

@@ -15,5 +15,6 @@ mod slots;
 pub(super) mod table;
 mod target;
 pub(super) mod transfers;
+pub(super) mod troubles;
 pub(super) mod waits;
 mod window;

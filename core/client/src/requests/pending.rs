@@ -205,6 +205,8 @@ pub(super) struct RetryState {
     pub(super) local: Option<LocalRead>,
     /// When it was first refused for lack of space.
     pub(super) no_space_since: Option<Instant>,
+    /// When a leader last asked for a retry.
+    pub(super) busy: Option<Instant>,
     /// Flow control has not admitted it yet.
     pub(super) awaits_window: bool,
     /// It waits for news of this region's leader.

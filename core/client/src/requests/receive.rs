@@ -206,6 +206,8 @@ fn on_refusal(
             cx.session.refresh_map(cx.env);
         }
         Refusal::Renewal => cx.session.renew_soon(cx.env),
+        Refusal::Busy if latest => pending.retry.busy = Some(now),
+        // The leader has replaced it by a later copy.
         Refusal::Busy => {}
         Refusal::ReserveOnly => {
             pending.retry.messages.retain(|sent| *sent != message);

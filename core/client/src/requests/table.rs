@@ -24,6 +24,7 @@ use super::pending::{
 use super::probes::Probes;
 use super::slot_queue::SlotQueue;
 use super::slots::Slots;
+use super::troubles::Troubles;
 use super::window::Window;
 use crate::env::Env;
 use crate::ids::RequestId;
@@ -51,6 +52,7 @@ pub(crate) struct Requests {
     /// Unsent write-back requests that wait for a follow-up, by file.
     pub(super) lingering: SortedMap<Ino, RequestId>,
     pub(super) slots: Slots,
+    pub(crate) troubles: Troubles,
 }
 
 impl Requests {

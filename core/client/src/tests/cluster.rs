@@ -217,14 +217,7 @@ impl Cluster {
                 version: self.map_version,
                 lines: self.map_for_clients.clone(),
             },
-            MasterRequest::Stats
-            | MasterRequest::Status
-            | MasterRequest::TypedStatus
-            | MasterRequest::Join(_)
-            | MasterRequest::OpenWriter(_)
-            | MasterRequest::RenewWithSettings { .. }
-            | MasterRequest::MapSince { .. }
-            | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
+            _ => MasterReply::Stats(FsStats::default()),
         }
     }
 

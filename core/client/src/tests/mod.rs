@@ -28,4 +28,5 @@ mod pages;
 mod reclaim;
 mod slow_links;
 mod times;
+mod troubles;
 mod truncation;

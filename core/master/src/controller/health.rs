@@ -304,7 +304,7 @@ impl Survey<'_> {
             all_reachable = false;
         }
         let verdict = if unavailable > 0 {
-            reasons.push(HealthReason::RecoveryHint);
+            reasons.extend((!all_reachable).then_some(HealthReason::RecoveryHint));
             Verdict::Unavailable
         } else if stalled > 0 {
             Verdict::Unavailable

@@ -17,6 +17,7 @@ mod home_nodes;
 mod large;
 mod leaders;
 mod locality;
+mod mount_problems;
 mod policies;
 mod space;
 mod voters;

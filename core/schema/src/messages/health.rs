@@ -100,5 +100,17 @@ messages! {
             "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
+        ReadsFailing { volumes: List<Name> } = "reads_failing", "mounts cannot read some files of {volumes}";
+        CallsWaitForNode { volumes: List<Name>, seconds: u64, node: NodeId, regions: List<GroupId> } = "calls_wait_for_node",
+            "calls on {volumes} have waited {seconds} s for node {node}, the leader of {regions}: check its disks, load and links";
+        CallsWaitForDisk { volumes: List<Name>, seconds: u64, node: NodeId } = "calls_wait_for_disk",
+            "calls on {volumes} have waited {seconds} s for the disk of node {node}, which is full or stalled";
+        CallsWaitForLink { volumes: List<Name>, seconds: u64, node: NodeId, hosts: String } = "calls_wait_for_link",
+            "calls on {volumes} have waited {seconds} s for the link to node {node} from {hosts}: check the network between them";
+        CallsWaitForLeader { volumes: List<Name>, seconds: u64, regions: List<GroupId> } = "calls_wait_for_leader",
+            "calls on {volumes} have waited {seconds} s for a leader of {regions}";
+        DataUnreadable { volumes: List<Name>, regions: List<GroupId> } = "data_unreadable",
+            "calls on {volumes} have failed because data is missing from {regions}: `polyfs fsck` names the files";
+        NoElection = "no_election", "all nodes respond, but they have elected no master: check their disks, load and links, and read their logs";
     }
 }

@@ -9,6 +9,7 @@ use crate::deferred::DeferredOp;
 use crate::footprint::Access;
 use crate::ids::SessionId;
 use crate::master_rpc::MasterRequest;
+use crate::mount_health::MountHealthRequest;
 use crate::place::Ino;
 use crate::raft::RaftTypes;
 use crate::request::{ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, MetaQuery, RequestBody};
@@ -51,12 +52,14 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::OpenWriter(_)
             | MasterRequest::Map
             | MasterRequest::MapSince { .. }
+            | MasterRequest::MountHealth(MountHealthRequest::Report(_))
             | MasterRequest::Stats => Permission::Granted,
             MasterRequest::Operator(admin::Request::Token(TokenRequest::Rights {
                 token, ..
             })) if *token == key => Permission::Granted,
             MasterRequest::Status
             | MasterRequest::TypedStatus
+            | MasterRequest::MountHealth(MountHealthRequest::List)
             | MasterRequest::Join(_)
             | MasterRequest::Operator(_) => Permission::Denied,
         },

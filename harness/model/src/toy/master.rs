@@ -92,6 +92,7 @@ impl Master {
             MasterRequest::Stats
             | MasterRequest::Status
             | MasterRequest::TypedStatus
+            | MasterRequest::MountHealth(_)
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }

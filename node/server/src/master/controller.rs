@@ -122,9 +122,10 @@ impl<R: Runtime> ControllerDriver<R> {
         let me = self.context.identity().node;
         self.leader
             .with_term(|term_state, now| {
-                term_state
-                    .controller
-                    .typed_status(me, &state, commits, now.mono)
+                let controller = &term_state.controller;
+                let mut status = controller.typed_status(me, &state, commits, now.mono);
+                controller.add_mount_problems(now.mono, &state, &term_state.mounts, &mut status);
+                status
             })
             .map(|status| self.rollback.annotate(status))
             .and_then(|status| shards::annotate(&self.leader, status))

@@ -10,6 +10,7 @@ pub(crate) mod ended_sessions;
 mod hosts;
 pub(crate) mod leader;
 mod mirrors;
+mod mount_health;
 mod pools;
 mod read_rounds;
 pub(crate) mod session_ends;
@@ -209,6 +210,10 @@ impl<R: Runtime> Master<R> {
                 let commits = self.leader.commits().await;
                 let status = self.controller.cluster_status(commits)?;
                 Some(status.into_reply(&request))
+            }
+            MasterRequest::MountHealth(request) => {
+                let reply = mount_health::respond(&self.leader, token, &mount.address, request);
+                reply.await.map(MasterReply::MountHealth)
             }
             MasterRequest::Join(joiner) => self.join(joiner).await,
             MasterRequest::Operator(request) => {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use polyfs_master::controller::{Controller, Liveness};
 use polyfs_master::mirrors::MirrorLocks;
+use polyfs_master::mount_reports::MountReports;
 use polyfs_master::peers::PeerIndex;
 use polyfs_master::session_ends::EndTracker;
 use polyfs_master::shards::ShardLedger;
@@ -32,6 +33,7 @@ pub(crate) struct TermState {
     pub(crate) cuts: Cuts,
     pub(super) ends: EndTracker,
     pub(super) peers: PeerIndex,
+    pub(super) mounts: MountReports,
     /// The time and result of the last check of free space.
     space_check: Option<(Instant, bool)>,
 }
@@ -46,6 +48,7 @@ impl TermState {
             cuts: Cuts::default(),
             ends: EndTracker::default(),
             peers: PeerIndex::default(),
+            mounts: MountReports::default(),
             space_check: None,
         }
     }

@@ -1,0 +1,199 @@
+//! Finds the requests that are stuck on the cluster, and remembers those that it has failed.
+//!
+//! These are not the cluster's fault, and do not count:
+//!
+//! * the time before this process was paused or its session lapsed
+//! * waits for another mount's lease or lock, and for free space
+//! * waits in the mount's own queues, where the requests ahead count instead
+//! * requests that no call depends on
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::SESSION_TERM;
+use polyfs_schema::mount_health::{STUCK_AFTER, TROUBLES_MAX, Trouble};
+use polyfs_schema::request::{Answer, MetaOp, MetaQuery, RequestBody, Space};
+use polyfs_schema::time::Instant;
+
+use super::context::RequestContext;
+use super::pending::{Owner, PendingRequest};
+use super::waits;
+use crate::diagnosis::RequestState;
+use crate::ids::RequestId;
+
+/// While requests are open, the driver ticks every second. A gap this long is a pause of the process.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+/// A failure is reported for this long, unless its region serves such a request again.
+const FAILURE_LIFE: Duration = Duration::from_secs(10);
+/// A leader that makes a request wait for another mount refuses it at least this often.
+const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(3);
+/// An unresponsive mount has lost everything that it held by then.
+const HOLDER_WAIT_MAX: Duration = SESSION_TERM.saturating_mul(2);
+
+/// A region, and whether the requests only read.
+type Key = (GroupId, bool);
+
+/// A series of failures.
+#[derive(Debug)]
+struct Failures {
+    /// When the first of the requests last made progress.
+    since: Instant,
+    last: Instant,
+    count: u32,
+    is_data_lost: bool,
+}
+
+/// The history that the open requests do not show.
+#[derive(Debug, Default)]
+pub(crate) struct Troubles {
+    failures: SortedMap<Key, Failures>,
+    last_input: Instant,
+    /// No wait began before this.
+    resumed: Instant,
+}
+
+impl Troubles {
+    pub(crate) fn note_input(&mut self, now: Instant) {
+        if now.since(self.last_input) >= PAUSE_MIN {
+            self.resumed = now;
+        }
+        self.last_input = now;
+    }
+
+    /// The master is reachable again, so either an outage or a fault of this machine has ended.
+    pub(crate) fn note_session(&mut self, now: Instant) {
+        self.resumed = now;
+        self.failures.retain(|_, it| it.is_data_lost);
+    }
+
+    fn add_failure(&mut self, now: Instant, key: Key, since: Instant, is_data_lost: bool) {
+        self.failures
+            .retain(|_, it| now.since(it.last) < FAILURE_LIFE);
+        let failures = self.failures.entry(key).or_insert(Failures {
+            since,
+            last: now,
+            count: 0,
+            is_data_lost,
+        });
+        (failures.since, failures.last) = (failures.since.min(since), now);
+        failures.count = failures.count.saturating_add(1);
+        failures.is_data_lost &= is_data_lost;
+    }
+}
+
+/// Records that a request is about to time out.
+pub(crate) fn on_timeout(cx: &mut RequestContext<'_>, id: RequestId) {
+    // After a pause, the deadline has passed without a chance to receive the response.
+    if let Some((key, since)) = wait_for_cluster(cx, id)
+        && since >= cx.requests.troubles.resumed
+    {
+        let now = cx.env.now.mono;
+        cx.requests.troubles.add_failure(now, key, since, false);
+    }
+}
+
+/// Records the final response to a request.
+pub(crate) fn on_response(
+    cx: &mut RequestContext<'_>,
+    id: RequestId,
+    region: GroupId,
+    answer: &Answer,
+) {
+    let is_lost = matches!(
+        answer,
+        Answer::Meta(Err(FsError::Io)) | Answer::Data(Err(FsError::Io))
+    );
+    let troubles = &mut cx.requests.troubles;
+    if !is_lost && troubles.failures.is_empty() {
+        return;
+    }
+    let Some(pending) = cx.requests.open.get(&id).filter(|it| serves_call(it)) else {
+        return;
+    };
+    let (now, key) = (cx.env.now.mono, (region, !pending.slotted));
+    if is_lost {
+        troubles.add_failure(now, key, now, true);
+    } else if troubles
+        .failures
+        .get(&key)
+        .is_some_and(|it| !it.is_data_lost)
+    {
+        troubles.failures.remove(&key);
+    }
+}
+
+/// The current troubles, the worst first.
+pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
+    let (now, troubles) = (cx.env.now.mono, &cx.requests.troubles);
+    let mut found = SortedMap::new();
+    for (key, failures) in &troubles.failures {
+        if now.since(failures.last) < FAILURE_LIFE {
+            let mut trouble = Trouble::new(key.0, key.1);
+            trouble.waited = failures.last.since(failures.since);
+            (trouble.failed, trouble.is_data_lost) = (failures.count, failures.is_data_lost);
+            found.insert(*key, trouble);
+        }
+    }
+    let open = cx.requests.open.iter();
+    for (id, _) in open.filter(|(_, it)| now.since(it.submitted) >= STUCK_AFTER) {
+        let Some((key, since)) = wait_for_cluster(cx, *id) else {
+            continue;
+        };
+        let waited = now.since(since.max(troubles.resumed));
+        if waited >= STUCK_AFTER {
+            let trouble = found.entry(key).or_insert(Trouble::new(key.0, key.1));
+            trouble.waited = trouble.waited.max(waited);
+            trouble.stuck += 1;
+            // A lost file must not hide that the region is stuck.
+            trouble.is_data_lost = false;
+        }
+    }
+
+    let mut found = Vec::from_iter(found.into_values());
+    found.compact_sort_by_key(|it| Reverse((it.is_read, it.waited)));
+    found.truncate(TROUBLES_MAX);
+    for trouble in &mut found {
+        trouble.leader = cx.regions.leader(trouble.region);
+    }
+    found
+}
+
+/// The region that a request waits for, and when it last made progress. `None` if the cluster is not to blame.
+fn wait_for_cluster(cx: &RequestContext<'_>, id: RequestId) -> Option<(Key, Instant)> {
+    let (now, pending) = (cx.env.now.mono, cx.requests.open.get(&id)?);
+    let wait = waits::of_request(cx, id).filter(|_| serves_call(pending))?;
+    match wait.state? {
+        RequestState::Queued | RequestState::NoSession | RequestState::NoSpace => return None,
+        RequestState::Sent | RequestState::Unanswered | RequestState::Busy => {}
+    }
+    let progress = cx.requests.last_progress(cx.regions, cx.env, pending);
+    let mut since = progress.max(pending.submitted);
+    let mut is_read = !pending.slotted;
+    if let Some(refused) = pending.retry.busy.filter(|_| pending.space == Space::Meta) {
+        if now.since(refused) >= REFUSAL_INTERVAL_MAX {
+            since = since.max(refused);
+        } else if is_lock(&pending.body) || now.since(since) < HOLDER_WAIT_MAX {
+            return None;
+        } else {
+            // The leader serves other files.
+            is_read = false;
+        }
+    }
+    Some(((wait.region?, is_read), since))
+}
+
+const fn serves_call(pending: &PendingRequest) -> bool {
+    !matches!(pending.owner, Owner::Detached | Owner::Prefetch(_))
+}
+
+const fn is_lock(body: &RequestBody) -> bool {
+    matches!(
+        body,
+        RequestBody::MetaOp(MetaOp::SetLock { .. })
+            | RequestBody::MetaQuery(MetaQuery::TestLock { .. })
+    )
+}
