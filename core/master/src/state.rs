@@ -16,6 +16,7 @@ mod successors;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
+pub mod write_losses;
 pub mod writers;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -94,6 +95,8 @@ pub struct MasterState {
     pub events: BTreeMap<u64, Event>,
     /// What nodes and agents have reported about their hosts.
     pub(crate) hosts: hosts::HostTable,
+    /// The mounts that have recently lost writes.
+    write_losses: write_losses::LossTable,
     /// The nodes that have tags.
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
     /// The sessions whose mounts have no timeout.
@@ -196,6 +199,7 @@ impl MasterState {
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
             hosts: SortedMap::new(),
+            write_losses: SortedMap::new(),
             tags: BTreeMap::new(),
             patient: BTreeSet::new(),
             applying_at: None,
@@ -368,6 +372,7 @@ impl MasterState {
             Entry::Backup(entry) => self.catalog.record_backup(entry),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
+            Entry::WritesLost(id, loss) => write_losses::apply(&mut self.write_losses, id, loss),
             Entry::Tell { topic, what, why } => {
                 self.record_event_text(topic, what, why);
                 Reply::Done
@@ -590,6 +595,7 @@ impl MasterState {
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
         let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
         let hosts = self.hosts.iter();
+        let losses = self.write_losses.iter();
         let absences = self.absences.iter();
         let epochs = self.catalog.writer_epochs().iter();
         let pools = self.catalog.pools.iter();
@@ -660,6 +666,7 @@ impl MasterState {
             .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
+            .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
             .chain(events)
             .chain([Piece::Level(self.level)])
     }
@@ -702,6 +709,7 @@ impl MasterState {
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Host(key, value) => drop(state.hosts.insert(key, value)),
+                Piece::WriteLosses(id, value) => drop(state.write_losses.insert(id, value)),
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Patient(id) => drop(state.patient.insert(id)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),

@@ -122,6 +122,8 @@ impl Level {
     pub const RELAYS: Self = Self(10);
     /// An absent mount keeps its session and its locks until another needs them.
     pub const COURTESY: Self = Self(10);
+    /// Mounts report stuck calls, failed calls and lost writes to the master.
+    pub const MOUNT_HEALTH: Self = Self(10);
 }
 
 impl fmt::Display for Level {

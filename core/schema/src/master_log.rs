@@ -295,6 +295,8 @@ pub enum Entry {
     MarkDead(NodeId),
     /// Records whether a session's mount has no timeout. Level 10.
     SetPatient(SessionId, bool),
+    /// Records that a mount has lost writes, and drops the oldest records. Level 10.
+    WritesLost(VolumeId, super::mount_health::WriteLoss),
 }
 
 impl Entry {

@@ -96,6 +96,8 @@ pub enum MasterRequest {
         /// Whether the mount has no timeout.
         is_patient: bool,
     },
+    /// Reports or lists the troubles of mounts. Level 10.
+    MountHealth(super::mount_health::MountHealthRequest),
 }
 
 impl MasterRequest {
@@ -201,4 +203,6 @@ pub enum MasterReply {
     TypedStatus(ClusterStatus, Vec<CodedReason>),
     /// The response to [`MasterRequest::SetPatient`]. Level 10.
     PatientSet,
+    /// The response to [`MasterRequest::MountHealth`].
+    MountHealth(super::mount_health::MountHealthReply),
 }

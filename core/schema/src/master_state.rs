@@ -183,6 +183,8 @@ pub enum Piece {
     Declaration(VolumeId, super::volume::declaration::Declaration),
     /// A session whose mount has no timeout. Level 10.
     Patient(SessionId),
+    /// The recent losses of writes on a volume, oldest first. Level 10.
+    WriteLosses(VolumeId, Vec<super::mount_health::WriteLoss>),
 }
 
 impl Group {

@@ -108,5 +108,17 @@ messages! {
             "messages are up to {millis} ms late between node {peer} and node {node} at {address}, so leaders avoid both: check that link for packet loss";
         ProcessorSlow { millis: u64, node: NodeId, address: String } = "processor_slow",
             "timers fire {millis} ms late on node {node} at {address}, so leaders avoid it: check its CPU limit, its load and its swapping";
+        ReadsFailing { volumes: List<Name> } = "reads_failing", "mounts cannot read some files of {volumes}";
+        CallsWaitForNode { volumes: List<Name>, seconds: u64, node: NodeId, regions: List<GroupId> } = "calls_wait_for_node",
+            "calls on {volumes} have waited {seconds} s for node {node}, the leader of {regions}: check its disks, load and links";
+        CallsWaitForDisk { volumes: List<Name>, seconds: u64, node: NodeId } = "calls_wait_for_disk",
+            "calls on {volumes} have waited {seconds} s for the disk of node {node}, which is full or stalled";
+        CallsWaitForLink { volumes: List<Name>, seconds: u64, node: NodeId, hosts: String } = "calls_wait_for_link",
+            "calls on {volumes} have waited {seconds} s for the link to node {node} from {hosts}: check the network between them";
+        CallsWaitForLeader { volumes: List<Name>, seconds: u64, regions: List<GroupId> } = "calls_wait_for_leader",
+            "calls on {volumes} have waited {seconds} s for a leader of {regions}";
+        DataUnreadable { volumes: List<Name>, regions: List<GroupId> } = "data_unreadable",
+            "calls on {volumes} have failed because data is missing from {regions}: `polyfs fsck` names the files";
+        NoElection = "no_election", "all nodes respond, but they have elected no master: check their disks, load and links, and read their logs";
     }
 }

@@ -68,6 +68,14 @@ impl<R: Runtime> SharedLog<R> {
         self.log_state().waiting_groups(now)
     }
 
+    /// Whether a group has entries that cannot be written until space is freed.
+    pub(crate) fn appends_wait_for_space(&self, group: GroupId) -> bool {
+        let log_state = self.log_state();
+        let waits = |cause| log_state.disk_waits.contains_key(&(group, cause));
+        log_state.staged_entries.contains_key(&group)
+            && (log_state.is_out_of_space || waits(SpaceFor::Payload))
+    }
+
     /// How long each batch took to write and sync.
     pub fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
         self.log_state().sync_times
@@ -110,6 +118,7 @@ impl<R: Runtime> LogState<R> {
     pub(super) fn end_writing(&mut self, now: Instant) {
         let took = now.since(self.writing_since.take().unwrap_or(now));
         self.sync_times.observe(took);
+        self.recent_syncs.record(now, took);
         let sum = self.write_time * (WRITES_AVERAGED - 1) + took.min(WRITE_TIME_MAX);
         self.write_time = sum / WRITES_AVERAGED;
     }
