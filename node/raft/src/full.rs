@@ -2,24 +2,19 @@
 //!
 //! Below the reserve, a leader accepts only requests that free space or that other requests wait for. Entries already
 //! in the log are applied everywhere, from the reserve if necessary. This module also tracks which peers report a full
-//! disk, and lets a follower that waits for space answer heartbeats.
+//! disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use polyfs_collections::{CompactCollect as _, SortedMap};
-use polyfs_net::runtime::Runtime;
 use polyfs_schema::erasure::ErasureOp;
-use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{DataOp, RequestBody};
 use polyfs_schema::time::Instant;
 
 pub use crate::compat::is_taken;
-use crate::inbound::may_acknowledge;
-use crate::state::GroupState;
-use crate::types::{LogId, TypeConfig, Vote, log_id};
 
 /// A node that has not repeated its report for this long has space again, or is down.
 const FULL_FOR: Duration = Duration::from_secs(2);
@@ -69,25 +64,4 @@ pub fn is_accepted(body: &RequestBody) -> bool {
             | DataOp::DeleteInEras { .. } => true,
         },
     }
-}
-
-/// Whether a follower whose appends wait for space gets nothing from a heartbeat but the renewal of its leader's lease.
-///
-/// openraft acknowledges a heartbeat only after all earlier appends, so the leader could confirm no read. But it renews the
-/// lease before it compares the logs, and reports a conflict at once. The follower therefore does the comparison itself,
-/// and lets the heartbeat follow an [`absent_entry`].
-pub(crate) async fn renews_only_lease<R: Runtime>(
-    (group, state): (GroupId, &GroupState<R>),
-    committed: impl FnOnce() -> Option<LogId>,
-    request: &AppendEntriesRequest<TypeConfig<R>>,
-) -> bool {
-    request.entries.is_empty()
-        && state.log.appends_wait_for_space(group)
-        && request.leader_commit.min(request.prev_log_id) <= committed()
-        && may_acknowledge(state, request.prev_log_id).await
-}
-
-/// An entry beyond the end of every log, so that a conflict with it truncates nothing.
-pub(crate) fn absent_entry(vote: Vote) -> LogId {
-    log_id(vote.leader_id.term, u64::MAX / 2)
 }

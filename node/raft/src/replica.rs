@@ -40,7 +40,6 @@ use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::fork_guard::ForkGuard;
 use super::heartbeat;
-use super::full;
 use super::hold::Hold;
 use super::inbound::{Inbound, may_acknowledge};
 use super::leader_contact::LeaderContact;
@@ -602,21 +601,11 @@ impl<R: Runtime> Replica<R> {
             .note_commit(request.vote.leader_id.term, request.leader_commit);
         request.leader_commit = self.state.to_apply(request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let committed = || self.metrics().borrow_watched().local_committed;
-        let is_lease_only =
-            full::renews_only_lease((self.group, &self.state), committed, &request).await;
-        if is_lease_only {
-            request.prev_log_id = Some(full::absent_entry(request.vote));
-        }
         let raft = self.raft();
         let appending = std::pin::pin!(heartbeat::append(&raft, &self.state, request));
         let Either::Right((Ok(response), _)) = select(self.consensus.closing(), appending).await
         else {
             return Err(Refused::Stopping);
-        };
-        let response = match response {
-            AppendEntriesResponse::Conflict if is_lease_only => AppendEntriesResponse::Success,
-            response => response,
         };
         let matching = match &response {
             AppendEntriesResponse::Success => last,

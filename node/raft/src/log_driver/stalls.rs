@@ -68,14 +68,6 @@ impl<R: Runtime> SharedLog<R> {
         self.log_state().waiting_groups(now)
     }
 
-    /// Whether a group has entries that cannot be written until space is freed.
-    pub(crate) fn appends_wait_for_space(&self, group: GroupId) -> bool {
-        let log_state = self.log_state();
-        let waits = |cause| log_state.disk_waits.contains_key(&(group, cause));
-        log_state.staged_entries.contains_key(&group)
-            && (log_state.is_out_of_space || waits(SpaceFor::Payload))
-    }
-
     /// How long each batch took to write and sync.
     pub fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
         self.log_state().sync_times
