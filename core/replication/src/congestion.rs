@@ -182,6 +182,12 @@ impl Window {
             && self.flights.front().is_some_and(|first| first.ahead > 0)
     }
 
+    /// The bytes that are not acknowledged yet.
+    #[must_use]
+    pub const fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     /// How large the next fragment may be, or `None` until an acknowledgement arrives.
     pub fn allowance(&mut self, now: Instant) -> Option<usize> {
         if planted!("bulk_without_window") {

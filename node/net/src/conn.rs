@@ -180,7 +180,8 @@ impl Conn {
         let (now, clock) = (runtime.now().mono, runtime.clone());
         let out = Out {
             outbox: Outbox::new(level.is_some(), Window::new(now, round_trip))
-                .with_whole_frames(sender.is_local_socket()),
+                .with_whole_frames(sender.is_local_socket())
+                .with_tunnel_window(relay.is_some()),
             shortcut: sender.shortcut().map(Arc::from),
             is_lent: false,
             is_writing: false,

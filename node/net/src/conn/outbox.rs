@@ -26,6 +26,10 @@ const URGENT_TURNS_MAX: u32 = 7;
 const TUNNEL_STREAM: u64 = 1 << 63;
 /// One tunnel may queue this much, and all together twice that, so that they leave room for this process's own frames.
 const TUNNEL_BYTES_MAX: usize = SEND_QUEUE_BYTES_MAX / 4;
+/// Two more tunnels may queue this much even then, so that one which hoards does not close the others.
+const TUNNEL_SHARE_BYTES: usize = TUNNEL_BYTES_MAX / 4;
+/// No tunnel gets a queue beyond this many, not even to close.
+const QUEUES_MAX: usize = 1024;
 
 /// A sequence of bulk frames that stay in order, except that short requests and responses overtake long ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,8 @@ pub(super) struct Outbox {
     multiplexes: bool,
     /// Fragments may have this size however small the window is.
     fragment_bytes_min: usize,
+    /// No fragment leaves while this much is in flight.
+    in_flight_bytes_max: usize,
     control: VecDeque<Frame>,
     control_bytes: usize,
     bulk: VecDeque<Queue>,
@@ -74,6 +80,7 @@ impl Outbox {
         Self {
             multiplexes,
             fragment_bytes_min: 0,
+            in_flight_bytes_max: usize::MAX,
             control: VecDeque::new(),
             control_bytes: 0,
             bulk: VecDeque::new(),
@@ -88,6 +95,16 @@ impl Outbox {
     /// On a local socket a whole frame delays control traffic less than reassembling it would.
     pub(super) fn with_whole_frames(mut self, is_local: bool) -> Self {
         self.fragment_bytes_min = if is_local { ENTRY_BYTES_MAX } else { 0 };
+        self
+    }
+
+    /// The whole window of a relayed connection may wait in the queue of its tunnel, and must fit there.
+    pub(super) fn with_tunnel_window(mut self, is_relayed: bool) -> Self {
+        self.in_flight_bytes_max = if is_relayed {
+            TUNNEL_BYTES_MAX / 2
+        } else {
+            usize::MAX
+        };
         self
     }
 
@@ -132,9 +149,18 @@ impl Outbox {
     fn overflows_tunnel(&self, channel: Channel, bytes: usize) -> bool {
         let is_tunnel = |it: Channel| matches!(it, Channel::Stream(id) if id >= TUNNEL_STREAM);
         let tunnels = self.bulk.iter().filter(|queue| is_tunnel(queue.channel));
-        is_tunnel(channel)
-            && (self.queued_in(channel) + bytes > TUNNEL_BYTES_MAX
-                || tunnels.map(|queue| queue.bytes).sum::<usize>() + bytes > TUNNEL_BYTES_MAX * 2)
+        is_tunnel(channel) && {
+            let own = self.queued_in(channel) + bytes;
+            let spare = if own <= TUNNEL_SHARE_BYTES {
+                TUNNEL_SHARE_BYTES * 2
+            } else {
+                0
+            };
+            let all = tunnels.map(|queue| queue.bytes).sum::<usize>() + bytes;
+            own > TUNNEL_BYTES_MAX
+                || all > TUNNEL_BYTES_MAX * 2 + spare
+                || self.bulk.len() >= QUEUES_MAX
+        }
     }
 
     fn position(&self, channel: Channel) -> Option<usize> {
@@ -179,7 +205,10 @@ impl Outbox {
         let overflows = channel.is_some_and(|it| self.overflows_tunnel(it, bytes));
         let ends_stream = match message {
             Message::Tunnel { body, .. } => {
-                *body == TunnelMessage::Close && frame.payload.is_empty()
+                // A peer that never reads can provoke any number of these.
+                let has_room =
+                    self.bulk.len() < QUEUES_MAX && self.bulk_bytes < SEND_QUEUE_BYTES_MAX;
+                *body == TunnelMessage::Close && frame.payload.is_empty() && has_room
             }
             other => matches!(other, Message::AppendEnd { .. }),
         };
@@ -255,7 +284,9 @@ impl Outbox {
             self.control_bytes -= frame_bytes(&frame);
             return Some(frame);
         }
-        self.bulk.front()?;
+        self.bulk
+            .front()
+            .filter(|_| self.window.in_flight() < self.in_flight_bytes_max)?;
         let allowed = self.window.allowance(now)?.max(self.fragment_bytes_min);
         let mut queue = self.take_turn()?;
         let frames = &mut queue.frames;
@@ -391,14 +422,29 @@ mod tests {
             let frame = message.frame(vec![vec![7; bytes].into()]);
             outbox.push(&message, frame).is_ok()
         };
-        let accepted = [1, 2, 3].map(|id| (0..64).take_while(|_| relay(id, MIB)).count());
-        assert_eq!(accepted, [15, 15, 1]);
+        let mut fill = |id| (0..64).take_while(|_| relay(id, MIB)).count();
+        assert_eq!([1, 2].map(&mut fill), [15, 15]);
         assert!(relay(1, 1));
+        let mut fill = |id| (0..64).take_while(|_| relay(id, MIB)).count();
+        assert_eq!([3, 4, 5, 6].map(&mut fill), [3, 3, 3, 0]);
         append(&mut outbox, 1, 4 * MIB).unwrap();
         append(&mut outbox, 2, 2).unwrap();
         let sizes = deliver(&mut outbox);
-        assert_eq!((sizes[0], sizes.len()), (2, 34));
+        assert_eq!((sizes[0], sizes.len()), (2, 42));
         assert!(sizes.iter().position(|it| *it == 1) > Some(15));
+    }
+
+    #[test]
+    fn a_peer_that_never_reads_cannot_queue_closes_without_end() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let is_queued = |id: &u64| {
+            let (id, body) = (polyfs_schema::relay::TunnelId(*id), TunnelMessage::Close);
+            let message = Message::Tunnel { id, body };
+            outbox.push(&message, message.frame(vec![])).is_ok()
+        };
+        assert!((0..1 << 20).take_while(is_queued).count() < 1 << 17);
+        assert_eq!(outbox.bulk.len(), QUEUES_MAX);
+        append(&mut outbox, 1, MIB).unwrap();
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Both hops use the direct connections that the processes share anyway, whichever side dialled them.
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 
@@ -93,10 +94,7 @@ impl<R: Runtime> Links<R> {
             return Endpoint::Node(peer.node);
         }
         let address = conn.mount_info().get().map_or("", |it| &it.address);
-        let host = match conn.relay() {
-            Some(_) => Some(address),
-            None => host_of(address),
-        };
+        let host = host_of(address).or(conn.relay().map(|_| address));
         // A client on a local socket has the address of this node.
         let own = || {
             let peers = self.inner.peers.lock();
@@ -147,7 +145,10 @@ impl<R: Runtime> Links<R> {
             return;
         }
         let from = match origin {
-            Endpoint::Client(host) => host,
+            // Others read the host from a socket address.
+            Endpoint::Client(host) => host
+                .parse()
+                .map_or(host, |ip| SocketAddr::new(ip, 0).to_string()),
             Endpoint::Node(node) => {
                 // Behind NAT, this node can make the direct connection that the origin could not.
                 self.drive(node, Input::WantedDirect);
