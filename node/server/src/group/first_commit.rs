@@ -20,11 +20,15 @@ use super::{Driver, PendingRequest, refuse_request};
 
 /// A first commit usually takes less, and reading the unapplied entries would compete with it.
 const WAIT_MIN: Duration = Duration::from_secs(1);
+/// The most pending reads. Further ones are refused, as by any replica that is not ready to lead.
+const READS_MAX: usize = 256;
 
 /// A leadership without a commit.
 pub(super) struct FirstCommit {
     term: u64,
     pub(super) awaited_since: Instant,
+    /// Each pending read holds a reference.
+    reads: Arc<()>,
     /// Read once: the leader adds no entry that could be committed before it applies them all.
     unapplied: Option<Shared<BoxFuture<'static, Option<Arc<Unapplied>>>>>,
 }
@@ -35,6 +39,7 @@ impl FirstCommit {
         before.filter(|it| it.term == term).unwrap_or(Self {
             term,
             awaited_since: now,
+            reads: Arc::default(),
             unapplied: None,
         })
     }
@@ -53,7 +58,11 @@ pub(super) fn pass<R: Runtime>(
         && !driver.replica.is_held_back()
         && !driver.gate.refuses(session)
         && (pending.rights.is_none() || driver.gate.allows_token_read(now, session));
-    let Some(first) = driver.first_commit.as_mut().filter(|_| may_serve) else {
+    let Some(first) = driver
+        .first_commit
+        .as_mut()
+        .filter(|it| may_serve && Arc::strong_count(&it.reads) <= READS_MAX)
+    else {
         return Some(pending);
     };
 
@@ -68,7 +77,7 @@ pub(super) fn pass<R: Runtime>(
         let read = async move { unapplied_changes(&replica).await.map(Arc::new) };
         read.boxed().shared()
     });
-    let (unapplied, term) = (unapplied.clone(), first.term);
+    let (unapplied, term, read) = (unapplied.clone(), first.term, Arc::clone(&first.reads));
     driver.runtime.spawn(async move {
         let unapplied = unapplied.await;
         let is_confirmed = confirm_term(&replica).await == Some(term);
@@ -79,6 +88,7 @@ pub(super) fn pass<R: Runtime>(
             let response = replica.state().read_intact(|state| {
                 inherited_reads::respond(state, &unapplied, pending.rights, &pending.request)
             });
+            drop(read);
             match response.flatten() {
                 Some((answer, bytes)) => (pending.answer)(Reply::Answer(answer), bytes),
                 None => refuse_request(pending.answer, Refusal::Busy),

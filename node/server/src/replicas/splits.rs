@@ -94,6 +94,10 @@ impl<R: Runtime> Splits<R> {
             let command = GroupCommand::of_split(&Split { epoch, cuts });
             // It may have become quiescent while a large region was measured.
             group.replica().rouse().await;
+            // Until its first commit, a leader serves reads on the premise that it adds no entry.
+            if state.applied_entry().0 != group.replica().term() {
+                return;
+            }
             let raft = group.replica().raft();
             let written = raft.client_write(command);
             // The next heartbeat reports the result to the master.
