@@ -5,7 +5,7 @@
 //!
 //! * Only the link of some mounts is at fault, and the volume has others.
 //! * The region belongs to a volume that has chosen one replica.
-//! * Only tokens report it, and the master itself sees nothing wrong.
+//! * Only tokens report it, and the master itself sees nothing wrong with that region.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,7 +41,6 @@ impl Controller {
             return Vec::new();
         }
         let survey = Survey::new(self, now, state, None);
-        let believes_tokens = survey.health().0.verdict != Verdict::Ok;
         // Each problem, with its volume if it may be an outage.
         let mut found = Vec::new();
         let mut cut_off = SortedMap::<_, usize>::new();
@@ -54,9 +53,10 @@ impl Controller {
                 if trouble.is_read && matches!(culprit, Culprit::Link(_)) {
                     *cut_off.entry((volume, info.id)).or_default() += 1;
                 }
+                let is_confirmed = matches!(culprit, Culprit::NoLeader | Culprit::Disk(_));
                 let is_outage = is_read_outage(trouble)
                     && !info.is_sole
-                    && (believes_tokens || !report.is_from_token);
+                    && (is_confirmed || !report.is_from_token);
                 let problem = MountProblem::new(report.mount.clone(), trouble.clone(), culprit);
                 found.push((problem, is_outage.then_some(volume)));
             }
