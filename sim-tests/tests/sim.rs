@@ -4,7 +4,6 @@
 mod clusters;
 mod deferred;
 mod erasure;
-mod features;
 mod gray;
 mod links;
 mod nodes;

@@ -115,7 +115,8 @@ impl Floor {
         match self {
             Self::Machine => "polyfs-model",
             Self::Controller => "polyfs-master",
-            Self::Node | Self::Cluster | Self::Features | Self::Sequence => "polyfs-sim-tests",
+            Self::Features => "polyfs-feature-tests",
+            Self::Node | Self::Cluster | Self::Sequence => "polyfs-sim-tests",
         }
     }
 
@@ -539,7 +540,7 @@ mod tests {
             Floor::Sequence,
         ] {
             let file = tests_of(floor, None)[0].replace("::seeds", "/mod.rs");
-            assert!(source("polyfs-sim-tests", &file).contains("\nfn seeds()"));
+            assert!(source(floor.package(), &file).contains("\nfn seeds()"));
         }
     }
 

@@ -38,6 +38,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("kubernetes", "csi schema supervisor threads"),
     ("fuse", "briefcase client collections driver page-cache schema threads log"),
     ("client-tests", ""),
+    ("feature-tests", ""),
     ("decoders", "master recovery schema"),
     ("fuzz", "backup briefcase client command-line decoders fuse kubernetes master mirror model net raft change-feed region schema server store transfer"),
     ("model", "change-feed client collections master region schema"),

@@ -1,0 +1,7 @@
+//! The cluster simulation with all features together. [`polyfs_seeds`] selects its seeds.
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
+
+mod features;
+#[path = "../../../sim-tests/tests/support/mod.rs"]
+#[expect(dead_code, reason = "the other simulations use the rest")]
+mod support;
