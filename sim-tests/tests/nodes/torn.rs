@@ -188,6 +188,8 @@ fn a_replica_that_lost_acknowledged_entries_is_retired() {
             waited += 1;
             assert!(waited < 30, "seed {seed}: it still speaks");
         }
+        // The replica stops before its mark is durable.
+        time::sleep(Duration::from_millis(100)).await;
         cluster.kill(victim).await;
         cluster.start(victim).await;
         let lost = cluster.nodes[&victim].lost();
