@@ -15,6 +15,7 @@ mod compat;
 mod file;
 pub mod logging;
 mod marks;
+pub mod runs;
 pub mod sequences;
 mod verdict;
 pub mod workload;

@@ -2,6 +2,3 @@
 #![allow(clippy::print_stdout, reason = "tests print their measurements")]
 
 mod features;
-#[path = "../../../sim-tests/tests/support/mod.rs"]
-#[expect(dead_code, reason = "the other simulations use the rest")]
-mod support;

@@ -59,6 +59,13 @@ impl SharedDetector {
 /// A disk operation in progress.
 pub struct DiskTimer(Arc<Inner>, DiskWork);
 
+impl DiskTimer {
+    /// Awaits the operation, and stops the timer.
+    pub(crate) async fn until<T>(self, operation: impl Future<Output = T>) -> T {
+        operation.await
+    }
+}
+
 impl Drop for DiskTimer {
     fn drop(&mut self) {
         let now = (self.0.clock)();

@@ -14,7 +14,6 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::planted;
 
-use crate::consensus::Raft;
 use crate::inbound::may_acknowledge;
 use crate::state::GroupState;
 use crate::types::TypeConfig;
@@ -24,7 +23,7 @@ const DISK_WAIT: Duration = Duration::from_millis(25);
 
 /// Passes an append to Raft, and returns its response as early as that is known.
 pub(crate) async fn append<R: Runtime>(
-    raft: &Raft<R>,
+    raft: &openraft::Raft<TypeConfig<R>, GroupState<R>>,
     state: &GroupState<R>,
     request: AppendEntriesRequest<TypeConfig<R>>,
 ) -> Result<AppendEntriesResponse<TypeConfig<R>>, RaftError<TypeConfig<R>>> {

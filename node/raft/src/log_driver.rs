@@ -673,8 +673,7 @@ impl<R: Runtime> Inner<R> {
                 Err(error) => Outcome::Failed(error),
             }
         });
-        let outcome = written.await;
-        drop(timer);
+        let outcome = timer.until(written).await;
         let full = matches!(outcome, Outcome::Full(_));
         {
             let mut log_state = self.log_state.lock();
@@ -716,16 +715,13 @@ impl<R: Runtime> Inner<R> {
                     break;
                 }
                 let bytes = staged.iter().map(Staged::payload_bytes).sum();
-                let (lane, timer) = (
-                    Arc::clone(&self),
-                    self.detector.time(DiskWork::Payloads(bytes)),
-                );
+                let lane = Arc::clone(&self);
+                let timer = self.detector.time(DiskWork::Payloads(bytes));
                 let written = self.runtime.blocking(Lane::Read, move || {
                     let pins = write_extents(&lane.data, &staged);
                     (staged, pins)
                 });
-                let (staged, pins) = written.await;
-                drop(timer);
+                let (staged, pins) = timer.until(written).await;
                 match pins {
                     Ok(pins) => self.payloads_written(staged, pins).await,
                     Err(error) => {

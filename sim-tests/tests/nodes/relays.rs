@@ -62,7 +62,9 @@ async fn grown(seed: u64, nodes: u64) -> Cluster {
     for _ in 1..nodes {
         cluster.join().await;
     }
-    cluster.until_ok(usize::try_from(nodes).unwrap()).await;
+    cluster
+        .until_ok(usize::try_from(nodes).expect("the cluster is small"))
+        .await;
     cluster
 }
 
@@ -108,7 +110,10 @@ async fn lock(mount: &Mount, name: String) -> Ino {
         panic!("the file exists")
     };
     let (ino, flags) = (attr.ino, read_write());
-    mount.call(Call::Open { ino, flags }).await.unwrap();
+    mount
+        .call(Call::Open { ino, flags })
+        .await
+        .expect("the file exists");
     let call = Call::SetLock {
         ino,
         owner: LockOwner(1),

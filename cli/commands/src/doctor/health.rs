@@ -123,18 +123,6 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "If dmesg shows that the disk is failing, move the data off it.",
             &format!("polyfs node drain {node} --wait"),
         )),
-        HealthReason::DiskSlow { node, .. } => warning((
-            "Look for other users of that disk. If dmesg shows that it is failing, move the data off it.",
-            &format!("polyfs node drain {node} --wait"),
-        )),
-        HealthReason::NetworkSlow { .. } | HealthReason::LinkSlow { .. } => warning((
-            "Look for errors and dropped packets on that machine, and check its cable and switch port.",
-            "ip -s link",
-        )),
-        HealthReason::ProcessorSlow { .. } => warning((
-            "Look for busy processes and swapping on that machine, and for a CPU limit on the node.",
-            "vmstat 1 5",
-        )),
         HealthReason::DiskFull { .. } => fail(Remedy::AddSpace(
             "Delete files or snapshots, free space on that disk, raise",
         )),
@@ -188,7 +176,7 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "polyfs volume set --help",
         )),
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
-        _ => warn(redundancy_fix(facts, reason)),
+        _ => warn(slowness_fix(reason).unwrap_or_else(|| redundancy_fix(facts, reason))),
     })
 }
 
@@ -206,6 +194,26 @@ fn partial_failure_fix(facts: &Facts, reason: &HealthReason) -> Option<Remedy> {
         }
         _ => None,
     }
+}
+
+/// The fix for a node or link that is slower than its peers.
+fn slowness_fix(reason: &HealthReason) -> Option<Remedy> {
+    let fix: Fix<'_> = match reason {
+        HealthReason::DiskSlow { node, .. } => (
+            "Look for other users of that disk. If dmesg shows that it is failing, move the data off it.",
+            &format!("polyfs node drain {node} --wait"),
+        ),
+        HealthReason::NetworkSlow { .. } | HealthReason::LinkSlow { .. } => (
+            "Look for errors and dropped packets on that machine, and check its cable and switch port.",
+            "ip -s link",
+        ),
+        HealthReason::ProcessorSlow { .. } => (
+            "Look for busy processes and swapping on that machine, and for a CPU limit on the node.",
+            "vmstat 1 5",
+        ),
+        _ => return None,
+    };
+    Some(fix.into())
 }
 
 fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {

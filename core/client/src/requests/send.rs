@@ -4,7 +4,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
+use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::Place;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Aside, Header, LeaseDone, Request, RequestBody, Space};
@@ -135,15 +137,10 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         pending.retry.failed = Some(node);
         return cx.requests.back_off(cx.env, id);
     }
-    let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
-    let tries_local = is_first && pending.is_replica_read(cx.env.era.snapshot().is_some());
     let position = pending.body.read_position();
     let is_probed = cx.requests.is_reliable && pending.space == Space::Data;
-    let local = match tries_local {
-        true => cx.requests.local_replicas.choose(now, &line, position),
-        false if is_probed => transfers::hedge_target(cx.requests, cx.env, id, &line),
-        false => None,
-    };
+    let (session, renewal) = (live.id, live.renewal);
+    let local = follower_for(cx, id, &line, is_probed);
     if let Some(follower) = local {
         node = follower;
     } else if is_probed {
@@ -152,7 +149,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
             None => return transfers::hold(cx, id, &line),
         }
     }
-    let renewal = cx.requests.renewal_for(id, line.group, live.renewal);
+    let renewal = cx.requests.renewal_for(id, line.group, renewal);
     let pending = cx.requests.open.get_mut(&id).expect("found above");
     let count = cx.requests.in_flight.entry(line.group).or_insert(0);
     // Returns of leases and locks bypass the limit, to avoid deadlock between mounts.
@@ -183,7 +180,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     let header = Header {
         group: line.group,
         epoch: line.epoch,
-        session: live.id,
+        session,
         renewal,
         slot: pending.slot,
         seen: cx.metadata.hints.latest_time(),
@@ -209,6 +206,26 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         request,
         payload: pending.payload.clone(),
     });
+}
+
+/// The follower that should serve a read: a local one at first, and any other once the leader is late.
+fn follower_for(
+    cx: &mut RequestContext<'_>,
+    id: RequestId,
+    line: &RegionLine,
+    is_probed: bool,
+) -> Option<NodeId> {
+    let pending = cx.requests.open.get(&id)?;
+    let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
+    let position = pending.body.read_position();
+    match is_first && pending.is_replica_read(cx.env.era.snapshot().is_some()) {
+        true => cx
+            .requests
+            .local_replicas
+            .choose(cx.env.now.mono, line, position),
+        false if is_probed => transfers::hedge_target(cx.requests, cx.env, id, line),
+        false => None,
+    }
 }
 
 /// The header's field for views. Its default requests none.

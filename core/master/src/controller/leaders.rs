@@ -100,6 +100,13 @@ impl GroupSurvey<'_> {
     }
 }
 
+fn slowness_cause(resource: Option<Resource>) -> Cause {
+    match resource == Some(Resource::Disk) {
+        true => Cause::LeaderSlowDisk,
+        false => Cause::LeaderSlowResponses,
+    }
+}
+
 impl Plan<'_, '_> {
     pub(super) fn plan_transfers(&mut self) {
         let survey = self.survey;
@@ -165,10 +172,7 @@ impl Plan<'_, '_> {
             } else if fitness(from) == Fitness::Stalled && fitness(to) < Fitness::Slow {
                 Cause::LeaderStalled
             } else if fitness(from) == Fitness::Slow && fitness(to) < Fitness::Slow && is_worth_it {
-                match survey.nodes[from].condition.map(|it| it.resource) == Some(Resource::Disk) {
-                    true => Cause::LeaderSlowDisk,
-                    false => Cause::LeaderSlowResponses,
-                }
+                slowness_cause(survey.nodes[from].condition.map(|it| it.resource))
             } else if is_region
                 && !is_avoided(target)
                 && is_worth_it

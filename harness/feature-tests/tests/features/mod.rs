@@ -46,7 +46,7 @@ mod workload;
 
 use polyfs_model::marks::Marks;
 
-use crate::support;
+use polyfs_sim_tests::runs;
 
 /// From this many seeds on, every mark must occur.
 const COVERAGE_SEEDS: u64 = 200;
@@ -72,7 +72,7 @@ fn seeds() {
     });
     println!("{marks}");
     if polyfs_seeds::requested().is_some_and(|it| it.end - it.start >= COVERAGE_SEEDS) {
-        let missing = support::missing(&marks, &support::all_marks(feature::MARKS));
+        let missing = runs::missing(&marks, &runs::all_marks(feature::MARKS));
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }
@@ -80,8 +80,8 @@ fn seeds() {
 #[test]
 fn same_seed_same_trace() {
     // Seed 2 is much shorter than seed 1.
-    let seed = support::wanted(if polyfs_seeds::runs_all() { 1..2 } else { 2..3 }).start;
-    support::assert_deterministic("features::same_seed_same_trace", seed..seed + 1, |seed| {
+    let seed = polyfs_seeds::wanted(if polyfs_seeds::runs_all() { 1..2 } else { 2..3 }).start;
+    runs::assert_deterministic("features::same_seed_same_trace", seed..seed + 1, |seed| {
         run::run(seed, true).trace
     });
 }

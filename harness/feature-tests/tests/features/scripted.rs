@@ -27,7 +27,6 @@ use super::recovery::{self, CATCH_UP_MS};
 use super::run::{self, Script};
 use super::workload::{SEALABLE, SMALL, Workload};
 use super::{locks, walk};
-use crate::support;
 
 /// Inside a page, and below every size in [`SMALL`].
 const TRUNCATED_SIZE: usize = 5_000;
@@ -43,7 +42,7 @@ pub(super) fn check_reaching(
     marks: &[&str],
     script: Script,
 ) {
-    for seed in support::wanted(1..2) {
+    for seed in polyfs_seeds::wanted(1..2) {
         let outcome = run::run_script(seed, false, Some((features, nodes)), script);
         let (log, violations) = (outcome.log, outcome.violations);
         assert!(violations.is_empty(), "{log}seed {seed}: {violations:?}");

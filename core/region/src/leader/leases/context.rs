@@ -10,13 +10,13 @@ use polyfs_schema::time::Instant;
 use super::holders::Holders;
 use super::inheritance::Inheritance;
 use super::marks::Marks;
-use super::table::LeaseTable;
 use super::takeovers::Takeovers;
 use super::waiters::{self, Waiters};
 use crate::leader::changes::{self, Change, Changes};
 use crate::leader::env::Env;
 use crate::leader::sessions::Sessions;
 use crate::leader::views::ViewTable;
+use polyfs_leases::LeaseTable;
 
 /// The owner of the components in a [`LeaseContext`].
 #[derive(Debug)]

@@ -21,10 +21,10 @@ use polyfs_schema::planted;
 use polyfs_schema::request::Hold;
 use polyfs_schema::time::Instant;
 
-use super::table::LeaseTable;
 use crate::leader::env::{Env, NOT_LEADER};
 use crate::leader::pending::Query;
 use crate::{fences, inode};
+use polyfs_leases::LeaseTable;
 
 /// How long a leader waits for sessions that send nothing. Their terms kept running while the region had no leader. After
 /// more than two elections, live clients may have lost contact, so they get a whole term to write back their data.

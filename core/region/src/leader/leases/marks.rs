@@ -13,11 +13,11 @@ use polyfs_schema::request::{LeaseKind, LeaseSerial, MetaOp};
 use polyfs_schema::time::{Instant, Timestamp};
 
 use super::inheritance::Inheritance;
-use super::table::LeaseTable;
 use crate::feed::marks;
 use crate::leader::env::Env;
 use crate::leader::pending::{Job, Operation, Query};
 use crate::{dir_lease, record};
+use polyfs_leases::LeaseTable;
 
 /// How long a mark outlives a released lease. The region must not become quiescent first.
 const RELEASED_MARK_LIFE: Duration = Duration::from_secs(3);

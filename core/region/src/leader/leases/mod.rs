@@ -7,7 +7,7 @@
 //! | `fencing`, `tails` | the entries that fence a former holder; the recovery of its appends |
 //! | `context` | lends the components below, and the views |
 //! | `waiters`, `takeovers`, `marks` | queries that wait for a lease; holders being fenced; the change feed's writing marks |
-//! | `table`, `inheritance`, `holders` | current leases; leases of earlier leaders; sessions that may hold any |
+//! | `polyfs_leases`, `inheritance`, `holders` | current leases; leases of earlier leaders; sessions that may hold any |
 
 pub(super) mod context;
 pub(super) mod fencing;
@@ -18,7 +18,6 @@ pub(super) mod marks;
 pub(super) mod renewal;
 pub(super) mod returns;
 pub(super) mod session_end;
-mod table;
 pub(super) mod tails;
 mod takeovers;
 mod waiters;

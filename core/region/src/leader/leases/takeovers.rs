@@ -9,8 +9,8 @@ use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, RAFT_HEARTBEAT};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 
-use super::table::LeaseTable;
 use crate::leader::sessions::Sessions;
+use polyfs_leases::LeaseTable;
 
 /// The delay before a failed takeover is retried. A partitioned leader whose Raft lease has expired fails each proposal at
 /// once, and would otherwise spin.

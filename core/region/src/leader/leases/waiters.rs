@@ -14,10 +14,10 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, LeaseKind, Recall, Refusal};
 use polyfs_schema::time::Instant;
 
-use super::table::{LeaseRecall, LeaseTable, Ticket};
 use crate::leader::env::Env;
 use crate::leader::pending::Query;
 use crate::leader::port::Output;
+use polyfs_leases::{LeaseRecall, LeaseTable, Ticket};
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {

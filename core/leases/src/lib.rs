@@ -2,6 +2,10 @@
 //!
 //! The table tracks holders, waiters and outstanding recalls, and alone decides conflicts. It uses no region state,
 //! messages or clock: callers report events and get the consequences as return values.
+#![no_std]
+#![warn(missing_docs)]
+
+extern crate alloc;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,19 +18,23 @@ use polyfs_schema::request::{LeaseKind, LeaseSerial, RecallKind};
 use polyfs_schema::time::Instant;
 
 /// The leader's ID of a query that waits for a lease or a flush.
-pub(crate) type Ticket = u64;
+pub type Ticket = u64;
 
 /// A recall to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LeaseRecall {
-    pub(crate) session: SessionId,
-    pub(crate) ino: Ino,
-    pub(crate) serial: LeaseSerial,
+pub struct LeaseRecall {
+    /// The holder.
+    pub session: SessionId,
+    /// The file.
+    pub ino: Ino,
+    /// The grant that is recalled.
+    pub serial: LeaseSerial,
     /// The flush round, or zero for other recalls.
-    pub(crate) round: u64,
-    pub(crate) want: RecallKind,
+    pub round: u64,
+    /// What the holder must do.
+    pub want: RecallKind,
     /// The lease that the session holds according to this table.
-    pub(crate) counted: LeaseKind,
+    pub counted: LeaseKind,
 }
 
 #[derive(Debug)]
@@ -60,7 +68,7 @@ struct File {
 
 /// All leases of one region.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseTable {
+pub struct LeaseTable {
     files: SortedMap<Ino, File>,
     /// A superset of the files with an outstanding recall. It is scanned after each input, and is much smaller than
     /// `files`.
@@ -148,7 +156,7 @@ impl File {
 
 impl LeaseTable {
     /// An empty table for a leader of this term.
-    pub(crate) fn new(term: u64) -> Self {
+    pub fn new(term: u64) -> Self {
         Self {
             last_serial: LeaseSerial { term, number: 0 },
             ..Self::default()
@@ -156,13 +164,13 @@ impl LeaseTable {
     }
 
     /// Extends a session's leases to `until`.
-    pub(crate) fn extend_term(&mut self, session: SessionId, until: Instant) {
+    pub fn extend_term(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
     }
 
     /// Extends the leases of all sessions to `until`.
-    pub(crate) fn extend_all_terms(&mut self, until: Instant) {
+    pub fn extend_all_terms(&mut self, until: Instant) {
         for term in self.terms.values_mut() {
             *term = (*term).max(until);
         }
@@ -170,7 +178,7 @@ impl LeaseTable {
 
     /// Grants the lease unless a holder or waiter conflicts. Returns the kind now held, its serial, and the recalls to send
     /// after the grant.
-    pub(crate) fn try_take(
+    pub fn try_take(
         &mut self,
         ino: Ino,
         session: SessionId,
@@ -193,7 +201,7 @@ impl LeaseTable {
     }
 
     /// Adopts a lease that an earlier leader granted (P8). Returns false if another holder conflicts.
-    pub(crate) fn adopt(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
+    pub fn adopt(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
         let serial = LeaseSerial::taken_up(self.last_serial.term);
         let file = self.files.entry(ino).or_default();
         if file.conflicts(session, kind) {
@@ -234,7 +242,7 @@ impl LeaseTable {
 
     /// Queues a request for the lease. A session that already waits keeps its position under the new ticket, and the old
     /// ticket is returned.
-    pub(crate) fn wait(
+    pub fn wait(
         &mut self,
         ino: Ino,
         session: SessionId,
@@ -274,7 +282,7 @@ impl LeaseTable {
 
     /// Grants the lease to the waiters at the head of the queue, up to the first that conflicts or `is_blocked`. Their
     /// terms last at least to `until`. Returns their tickets, and the recalls for the next waiter.
-    pub(crate) fn grant_waiters(
+    pub fn grant_waiters(
         &mut self,
         ino: Ino,
         until: Instant,
@@ -304,14 +312,14 @@ impl LeaseTable {
     }
 
     /// Whether `serial` is the latest grant to `session`. Messages about older grants are obsolete.
-    pub(crate) fn is_current(&self, ino: Ino, session: SessionId, serial: LeaseSerial) -> bool {
+    pub fn is_current(&self, ino: Ino, session: SessionId, serial: LeaseSerial) -> bool {
         let file = self.files.get(&ino);
         file.and_then(|file| file.holders.get(&session))
             .is_some_and(|held| held.serial == serial)
     }
 
     /// A session has returned its lease, or downgraded it to `keeps`.
-    pub(crate) fn released(&mut self, ino: Ino, session: SessionId, keeps: Option<LeaseKind>) {
+    pub fn released(&mut self, ino: Ino, session: SessionId, keeps: Option<LeaseKind>) {
         let Some(file) = self.files.get_mut(&ino) else {
             return;
         };
@@ -328,14 +336,14 @@ impl LeaseTable {
     }
 
     /// Whether `session` holds at least `kind`.
-    pub(crate) fn holds(&self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
+    pub fn holds(&self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
         let file = self.files.get(&ino);
         file.and_then(|file| file.holders.get(&session))
             .is_some_and(|held| held.kind >= kind)
     }
 
     /// All exclusive leases.
-    pub(crate) fn exclusive_holders(&self) -> impl Iterator<Item = (Ino, SessionId)> {
+    pub fn exclusive_holders(&self) -> impl Iterator<Item = (Ino, SessionId)> {
         self.files.iter().flat_map(|(ino, file)| {
             let exclusive = file
                 .holders
@@ -346,13 +354,13 @@ impl LeaseTable {
     }
 
     /// The first waiter, and the lease that it wants.
-    pub(crate) fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
+    pub fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
         let first = self.files.get(&ino)?.queue.front()?;
         Some((first.session, first.kind))
     }
 
     /// Whether another session holds the exclusive lease or waits for it.
-    pub(crate) fn written_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
+    pub fn written_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files.get(&ino).is_some_and(|file| {
             let waits =
                 |waiter: &Waiter| waiter.session != session && waiter.kind == LeaseKind::Exclusive;
@@ -361,14 +369,14 @@ impl LeaseTable {
     }
 
     /// Whether another session may have uncommitted changes of the inode.
-    pub(crate) fn dirty_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
+    pub fn dirty_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files
             .get(&ino)
             .is_some_and(|file| file.conflicts(session, LeaseKind::Shared))
     }
 
     /// Queues a wait until the exclusive holder has committed its changes.
-    pub(crate) fn wait_flush(&mut self, ino: Ino, ticket: Ticket) -> Option<LeaseRecall> {
+    pub fn wait_flush(&mut self, ino: Ino, ticket: Ticket) -> Option<LeaseRecall> {
         let file = self.files.get_mut(&ino)?;
         let (session, held) = file
             .holders
@@ -391,7 +399,7 @@ impl LeaseTable {
 
     /// The holder has flushed up to `round`, which is `u64::MAX` if it gave up the lease. Returns the tickets of those
     /// rounds. Later tickets keep waiting, because writes between that flush and their request are not committed.
-    pub(crate) fn flushed(&mut self, ino: Ino, session: SessionId, round: u64) -> Vec<Ticket> {
+    pub fn flushed(&mut self, ino: Ino, session: SessionId, round: u64) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
         };
@@ -409,18 +417,19 @@ impl LeaseTable {
     }
 
     /// A recalled holder is making progress.
-    pub(crate) fn note_progress(&mut self, ino: Ino) {
+    pub fn note_progress(&mut self, ino: Ino) {
         if let Some(file) = self.files.get_mut(&ino) {
             file.progress_reports += 1;
         }
     }
 
-    pub(crate) fn progress_reports(&self, ino: Ino) -> u64 {
+    /// How often a recalled holder of the file has reported progress.
+    pub fn progress_reports(&self, ino: Ino) -> u64 {
         self.files.get(&ino).map_or(0, |file| file.progress_reports)
     }
 
     /// The recalled holders whose term has ended `by` the time that applies to their session. Each needs a takeover.
-    pub(crate) fn overdue(&self, by: impl Fn(SessionId) -> Instant) -> Vec<(Ino, SessionId)> {
+    pub fn overdue(&self, by: impl Fn(SessionId) -> Instant) -> Vec<(Ino, SessionId)> {
         let dead = |session: &SessionId| {
             let until = self.terms.get(session);
             until.is_none_or(|until| *until <= by(*session))
@@ -444,7 +453,7 @@ impl LeaseTable {
     }
 
     /// When the next recalled holder's term ends, ignoring those whose takeover is `running`.
-    pub(crate) fn next_overdue(&self, running: &SortedSet<(Ino, SessionId)>) -> Option<Instant> {
+    pub fn next_overdue(&self, running: &SortedSet<(Ino, SessionId)>) -> Option<Instant> {
         let waited_for = self.recalled().filter(|held| !running.contains(held));
         waited_for
             .map(|(_, session)| self.terms.get(&session).copied().unwrap_or_default())
@@ -452,14 +461,14 @@ impl LeaseTable {
     }
 
     /// Whether a session has any lease here.
-    pub(crate) fn has_leases(&self, session: SessionId) -> bool {
+    pub fn has_leases(&self, session: SessionId) -> bool {
         let mut files = self.files.values();
         files.any(|file| file.holders.contains_key(&session))
     }
 
     /// Marks the leases of an ended session for takeover when its term is over. Until then its client may use its cache: if
     /// it cannot reach the master, it does not know of the end.
-    pub(crate) fn revoke_all(&mut self, session: SessionId) {
+    pub fn revoke_all(&mut self, session: SessionId) {
         for (ino, file) in &mut self.files {
             if let Some(held) = file.holders.get_mut(&session) {
                 held.recalled = Some(RecallKind::Release);
@@ -469,7 +478,7 @@ impl LeaseTable {
     }
 
     /// The inodes a session holds or awaits.
-    pub(crate) fn of_session(&self, session: SessionId) -> Vec<Ino> {
+    pub fn of_session(&self, session: SessionId) -> Vec<Ino> {
         let concerns = |file: &File| {
             file.holders.contains_key(&session)
                 || file.queue.iter().any(|waiter| waiter.session == session)
@@ -482,7 +491,7 @@ impl LeaseTable {
     }
 
     /// Removes an ended session from the inode's queue, and returns its tickets.
-    pub(crate) fn cancel_waits(&mut self, ino: Ino, session: SessionId) -> Vec<Ticket> {
+    pub fn cancel_waits(&mut self, ino: Ino, session: SessionId) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
         };
