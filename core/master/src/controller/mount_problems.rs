@@ -150,8 +150,9 @@ fn culprit(survey: &Survey<'_>, info: &GroupSurvey<'_>, trouble: &Trouble) -> Cu
     let voters = || info.replicas.iter().filter(|it| it.role == Role::Voter);
     let able = voters().filter(|held| held.serves() && !has_bad_disk(held));
     let lacks_quorum = able.count() * 2 <= voters().count();
-    let mut bad = voters().filter(has_bad_disk);
-    match bad.find(|held| lacks_quorum || Some(held.node) == leader) {
+    let bad = || voters().filter(has_bad_disk);
+    let of_leader = bad().find(|held| Some(held.node) == leader);
+    match of_leader.or_else(|| bad().find(|_| lacks_quorum)) {
         Some(held) => Culprit::Disk(held.node),
         None => leader.map_or(Culprit::NoLeader, Culprit::Node),
     }

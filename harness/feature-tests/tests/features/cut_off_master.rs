@@ -17,6 +17,9 @@ use super::workload::{SMALL, Workload};
 /// Longer than an election timeout, and shorter than the gap after which a master discards its volatile state.
 const PAUSE_MS: usize = 2_400;
 
+/// Pauses that follow each other sooner count as a slow cluster, whose master allows for them.
+const CALM_MS: usize = 9_000;
+
 async fn pause(cluster: &Cluster, after_ms: usize, spares_master: bool) {
     cluster.sleep_ms(after_ms).await;
     let mut nodes = cluster.bed.nodes();
@@ -47,6 +50,7 @@ async fn clone_during_pauses(workload: &mut Workload) {
         let clone = workload.clone_volume(volume, Some(snapshot));
         let (clone, ()) = join(clone, pause(&cluster, after_ms, true)).await;
         workload.verify(clone).await;
+        cluster.sleep_ms(CALM_MS).await;
     }
     workload.unmount_all().await;
 }
@@ -79,6 +83,7 @@ async fn mount_during_pauses(workload: &mut Workload) {
         if was_cut_off {
             break;
         }
+        cluster.sleep_ms(CALM_MS).await;
     }
     assert!(was_cut_off, "no pause began during the commit of a session");
     cluster.sleep_ms(12_000).await;

@@ -15,6 +15,9 @@ use crate::cluster::{Cluster, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
 const GRAY_GAP_MAX: Duration = Duration::from_secs(5);
+/// A simulated connection delivers for this long without acknowledgements, so a leader that hears nobody keeps its followers.
+/// TCP stops sending new data at its first retransmission timeout.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(6);
 /// Every mount makes a call within this, however short a fault was.
 const AFTER: Duration = Duration::from_millis(500);
 /// The bound is for a local network: a call may need dozens of round trips.
@@ -31,8 +34,8 @@ impl Fault {
 
     fn gap_max(self) -> Duration {
         match self {
+            Self::OneWay => UNACKNOWLEDGED_MAX + GAP_MAX,
             Self::PairCut
-            | Self::OneWay
             | Self::SlowSyncs
             | Self::SlowDataDisk
             | Self::SlowReads
