@@ -27,6 +27,8 @@ fn of_the_master_and_its_copy_one_ends() {
 fn buffered_writes_outlast_long_outages() {
     let plan = Plan {
         rounds: 4,
+        // The session of a volume's only mount would be retained, so its lease would not be taken over.
+        mounts_outside: 2,
         ..Plan::of(Fault::LongOutage)
     };
     check(&plan, 0..1, "writes saved after a takeover");
