@@ -174,9 +174,11 @@ def check_values() -> None:
 def check_loss() -> None:
     """A mount loses a write in a crash of its worker and exits, too soon for its own counter to be scraped."""
     Path("m3").mkdir()
-    with subprocess.Popen(
-        [POLYFS, "mount", "m3", "--volume", "web"], stdout=subprocess.PIPE
-    ) as keeper:
+    mount = [POLYFS, "mount", "m3", "--volume", "web"]
+    with (
+        open("m3.log", "w") as log,
+        subprocess.Popen(mount, stdout=log, stderr=log) as keeper,
+    ):
         try:
             until("the mount", lambda: os.path.ismount("m3"))
             children = Path(f"/proc/{keeper.pid}/task/{keeper.pid}/children")
