@@ -101,7 +101,7 @@ def preset(host: Host) -> None:
 
     host.sh(f"{CREATE} -o for=database -o timeout=5min fresh; {CREATE} grown")
     assert is_exclusive(host, "fresh") and timeout("fresh") == "300s"
-    host.refuses(f"{CREATE} -o for=web typo", "database")
+    host.refuses(f"{CREATE} -o for=web typo", "invalid value 'web'")
     asks = ASKS.replace("exclusive=true", "for=database")
     host.sh(f"{SERVE} --name grown {asks}grown app sleep 1d")
     assert is_exclusive(host, "grown")
