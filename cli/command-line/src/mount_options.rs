@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+
 use super::{units, values};
 
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const CACHE_BYTES_MIN: u64 = 64 << 20;
 
 /// How a mount behaves.
-#[derive(clap::Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Copy, Debug)]
 pub struct MountOptions {
-    /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
-    /// writes are kept either way [default: the volume's timeout, or 30s].
-    #[arg(long, value_name = "DURATION|never", value_parser = parse)]
-    timeout: Option<Timeout>,
+    #[command(flatten)]
+    timeout: ExplicitTimeout,
     /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
     #[arg(long)]
     sync_on_close: bool,
@@ -23,7 +24,7 @@ pub struct MountOptions {
 impl MountOptions {
     /// `None` leaves it to the volume.
     pub const fn timeout(self) -> Option<Timeout> {
-        self.timeout
+        self.timeout.0
     }
 
     /// Whether `close()` waits until the file is durable.
@@ -51,6 +52,40 @@ pub fn cache_size(text: &str) -> Result<u64, String> {
     }
 }
 
+#[derive(Args)]
+struct TimeoutFlag {
+    /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
+    /// writes are kept either way. The volume's timeout replaces the default.
+    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
+    timeout: Timeout,
+}
+
+/// `--timeout`, unless it has its default value because it was omitted.
+#[derive(Clone, Copy, Debug)]
+struct ExplicitTimeout(Option<Timeout>);
+
+impl Args for ExplicitTimeout {
+    fn augment_args(command: Command) -> Command {
+        TimeoutFlag::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ExplicitTimeout {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_explicit = matches.value_source("timeout") != Some(ValueSource::DefaultValue);
+        let flag = TimeoutFlag::from_arg_matches(matches)?;
+        Ok(Self(is_explicit.then_some(flag.timeout)))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|timeout| *self = timeout)
+    }
+}
+
 /// A timeout that was typed; `None` waits forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeout(pub Option<Duration>);
@@ -74,6 +109,18 @@ mod tests {
     use polyfs_schema::limits::CALL_DEADLINE;
 
     use super::*;
+
+    #[test]
+    fn only_an_explicit_timeout_overrides_the_volumes() {
+        let timeout = |line: &str| {
+            let command = MountOptions::augment_args(Command::new("mount"));
+            let matches = command.get_matches_from(line.split(' '));
+            MountOptions::from_arg_matches(&matches).unwrap().timeout()
+        };
+        assert_eq!(timeout("mount"), None);
+        let explicit = timeout("mount --timeout 30s");
+        assert_eq!(explicit, Some(Timeout(Some(CALL_DEADLINE))));
+    }
 
     #[test]
     fn a_timeout_is_a_duration_of_a_second_or_more_or_never() {

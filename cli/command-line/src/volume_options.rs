@@ -495,7 +495,7 @@ mod tests {
             ("--local=false", true, Some(false), "never"),
             ("--exclusive=false", false, Some(true), "never"),
         ] {
-            let line = format!("volume create db {flags} --for Database");
+            let line = format!("volume create db {flags} --for Database").replace("  ", " ");
             let create =
                 crate::parsed!(line, crate::Command::Volume(VolumeCommand::Create(it)) => it)
                     .unwrap();

@@ -51,6 +51,7 @@ fn a_request_is_stuck_after_five_seconds_and_until_its_response() {
 fn a_failure_is_reported_for_a_while_or_until_its_region_responds() {
     for responds in [false, true] {
         let (mut net, id) = stuck();
+        net.pass(CALL_DEADLINE);
         assert_eq!(end(&mut net, id), Err(FsError::Io));
         net.pass(STUCK_AFTER);
         assert_eq!(troubles(&mut net), [(false, 0, 1)]);

@@ -70,7 +70,7 @@ messages! {
         LevelTooLow { needed: Level } = "level_too_low", "this needs feature level {needed}; upgrade all nodes and mounts first";
         StopsSoleRelay { node: NodeId, peer: NodeId } = "stops_sole_relay",
             "no relay would remain between {node} and {peer}, which cannot reach each other: repair that link first";
-        StopsSoleClientRelay { node: NodeId } = "stops_sole_relay",
+        StopsSoleClientRelay { node: NodeId } = "stops_sole_client_relay",
             "no relay would remain for a client that cannot reach {node}: repair the link that `polyfs status` names, or unmount there";
     }
 }

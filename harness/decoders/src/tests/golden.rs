@@ -67,7 +67,7 @@ fn wire_types(sampler: &mut Sampler) {
     sampler.visit::<(command::GroupApplied, master_log::Reply)>();
     sampler.visit::<(security::TlsMode, security::SecurityReport)>();
     sampler.visit::<(vfs::Call, vfs::Reply)>();
-    sampler.visit::<polyfs_schema::condition::Condition>();
+    sampler.visit::<condition::Condition>();
     sampler.visit::<(finding::Finding, status::Health, place::NameHash)>();
 }
 

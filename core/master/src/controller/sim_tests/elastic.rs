@@ -10,7 +10,7 @@ use std::format;
 use std::string::{String, ToString};
 use std::vec;
 
-use polyfs_schema::condition::Fitness;
+use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Place;
 use polyfs_seeds::Sweep;
@@ -584,7 +584,13 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
     // Until the leaders of the new regions are spread.
     (0..200).for_each(|_| world.step());
     let (before, slow) = (world.leads(), Fitness::Slow);
-    world.elastic.fitness = (1..=3).map(|node| (NodeId(node), slow)).collect();
+    // All at once: their heartbeats arrive at different times.
+    for node in (1..=3).map(NodeId) {
+        let condition = Condition::new(slow, Default::default(), Duration::from_millis(900));
+        let now = world.now().mono;
+        world.controller.record_condition(now, node, condition);
+        world.elastic.fitness.insert(node, slow);
+    }
     (0..100).for_each(|_| world.step());
     assert_eq!(world.leads(), before);
     world
