@@ -8,7 +8,7 @@ use std::sync::Arc;
 use polyfs_schema::security::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::cipher_suite;
+use rustls::crypto::ring::{cipher_suite, kx_group};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -41,16 +41,35 @@ pub(super) struct KeySet {
 impl KeySet {
     pub(super) fn of_secrets(keys: &[Key]) -> Self {
         let cluster = keys.iter().map(Key::public).collect();
-        Self::new(keys[0].clone(), cluster, keys, None)
+        Self::new(provider(), keys[0].clone(), cluster, keys, None)
+    }
+
+    /// With the key exchanges of releases up to 0.3.0.
+    #[cfg(test)]
+    pub(super) fn with_default_provider(key: Key) -> Self {
+        let provider = Arc::new(default_provider());
+        Self::new(provider, key.clone(), vec![key.public()], &[key], None)
     }
 
     pub(super) fn of_token(token: Token) -> Self {
-        Self::new(token.key.clone(), vec![token.cluster], &[], Some(token))
+        Self::new(
+            provider(),
+            token.key.clone(),
+            vec![token.cluster],
+            &[],
+            Some(token),
+        )
     }
 
-    fn new(own: Key, cluster: Vec<PublicKey>, served: &[Key], token: Option<Token>) -> Self {
+    fn new(
+        provider: Arc<CryptoProvider>,
+        own: Key,
+        cluster: Vec<PublicKey>,
+        served: &[Key],
+        token: Option<Token>,
+    ) -> Self {
         let resolver = AlwaysResolvesClientRawPublicKeys::new(own.certified());
-        let mut client = ClientConfig::builder_with_provider(provider())
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .expect("the provider supports TLS 1.3")
             .dangerous()
@@ -59,7 +78,7 @@ impl KeySet {
         client.resumption = Resumption::disabled();
         client.alpn_protocols = vec![UNCHECKED_PAYLOADS.to_vec()];
         let named = |key: &Key| (server_name(key.public()), key.certified());
-        let mut server = ServerConfig::builder_with_provider(provider())
+        let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect("the provider supports TLS 1.3")
             .with_client_cert_verifier(Arc::new(KeyPossession))
@@ -125,6 +144,8 @@ fn provider() -> Arc<CryptoProvider> {
     }
     Arc::new(CryptoProvider {
         cipher_suites,
+        // rustls prefers P-384 whenever both ends have it, and that takes many times as long as the rest of a handshake.
+        kx_groups: vec![kx_group::X25519],
         ..default_provider()
     })
 }

@@ -209,6 +209,31 @@ async fn an_earlier_release_still_gets_payload_checksums() {
     connect(&current, &earlier).await.unwrap();
 }
 
+#[test]
+fn the_key_exchange_is_x25519_without_a_retry() {
+    let keys = super::config::KeySet::of_secrets(&[Key::derive(OLD)]);
+    let (mut client, mut server) = (keys.connect().unwrap(), keys.accept().unwrap());
+    let mut hello = Vec::new();
+    client.write_tls(&mut hello).unwrap();
+    server.read_tls(&mut hello.as_slice()).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    let group = server.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), rustls::NamedGroup::X25519);
+}
+
+#[tokio::test]
+async fn an_earlier_release_that_prefers_p384_still_connects() {
+    let earlier = Credentials::load("secret", file("").path(), |_| {
+        Ok(super::config::KeySet::with_default_provider(Key::derive(
+            OLD,
+        )))
+    });
+    let (earlier, current) = (earlier.unwrap(), secret(OLD));
+    connect(&earlier, &current).await.unwrap();
+    connect(&current, &earlier).await.unwrap();
+}
+
 #[tokio::test]
 async fn frames_stay_in_order_between_the_shortcut_and_the_sender() {
     let ((mut sender, _open), (_, mut receiver)) =
