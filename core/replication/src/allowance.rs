@@ -51,6 +51,12 @@ impl Allowance {
         self.response * 2
     }
 
+    /// The extra time for a request that may need a new connection, with its TLS handshake.
+    #[must_use]
+    pub fn connection(self) -> Duration {
+        self.request() * 2
+    }
+
     /// The extra time for a request that is logged. It may first wait for the write that is in progress.
     #[must_use]
     pub fn commit(self) -> Duration {

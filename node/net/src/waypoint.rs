@@ -1,5 +1,7 @@
 //! The client of a waypoint.
 
+use std::time::Duration;
+
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_schema::level::Levels;
@@ -80,6 +82,15 @@ impl<R: Runtime> Client<R> {
 
     /// Sends one request and waits for its response.
     pub async fn ask(&self, request: Request) -> Result<Response, AskError> {
+        self.ask_allowing(request, Duration::ZERO).await
+    }
+
+    /// [`Self::ask`] with a timeout that is `extra` longer.
+    pub async fn ask_allowing(
+        &self,
+        request: Request,
+        extra: Duration,
+    ) -> Result<Response, AskError> {
         let message = Message::Ask {
             version: WIRE_VERSION,
             levels: Levels::BUILD,
@@ -100,7 +111,7 @@ impl<R: Runtime> Client<R> {
             let connection = self.runtime.net().dial(&self.address).await?;
             self.exchange(connection, frame).await
         };
-        let timeout = with_handshake(self.runtime.net(), REQUEST_DEADLINE);
+        let timeout = with_handshake(self.runtime.net(), REQUEST_DEADLINE) + extra;
         let asked = R::Async::timeout(timeout, asked).await;
         asked.unwrap_or_else(|_| Err(NetError::Failed("timed out".into()).into()))
     }

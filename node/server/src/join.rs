@@ -243,11 +243,17 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    fn ask(&self, waypoint: usize, number: u64, request: polyfs_schema::waypoint::Request) {
+    fn ask(
+        &self,
+        waypoint: usize,
+        number: u64,
+        request: polyfs_schema::waypoint::Request,
+        extra: Duration,
+    ) {
         let (client, inbox) = (Arc::clone(&self.waypoints[waypoint]), self.inbox.clone());
         let address = self.config.waypoints[waypoint].clone();
         self.runtime.spawn(async move {
-            let reply = match client.ask(request).await {
+            let reply = match client.ask_allowing(request, extra).await {
                 Ok(response) => Some(response.reply),
                 Err(error) => {
                     if let AskError::Net(error) = &error {
@@ -269,7 +275,7 @@ impl<R: Runtime> Driver<R> {
                     waypoint,
                     ask,
                     request,
-                } => self.ask(waypoint, ask, request),
+                } => self.ask(waypoint, ask, request, Duration::ZERO),
                 Output::Persist { op, record } => {
                     self.persist(record).await?;
                     self.feed(Input::Persisted { op });
@@ -346,7 +352,16 @@ impl<R: Runtime> Driver<R> {
                     waypoint,
                     ask,
                     request,
-                } => self.ask(waypoint, ask, request),
+                } => {
+                    let extra = node.parts.context.detector().allowance().connection();
+                    // Each task that awaits a response holds the client.
+                    let is_waiting = Arc::strong_count(&self.waypoints[waypoint]) > 1;
+                    // A second request needs a second TLS handshake, which would add to the load that delays the first.
+                    match is_waiting && !extra.is_zero() {
+                        true => self.feed(Input::Answered { ask, reply: None }),
+                        false => self.ask(waypoint, ask, request, extra),
+                    }
+                }
                 Output::Peers(addresses) => introduce(&node, addresses),
                 Output::OtherCluster(cluster, address) => {
                     if !node.links().fence_if_superseded(cluster) && said.insert(cluster) {

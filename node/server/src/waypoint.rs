@@ -19,7 +19,7 @@ use polyfs_net::wire::{HelloRefusal, Message};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::Levels;
-use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX};
+use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX, SILENCE_MAX};
 use polyfs_schema::security::Principal;
 use polyfs_schema::security::policy::waypoint_permits;
 use polyfs_schema::stored::Stored;
@@ -173,12 +173,16 @@ impl<R: Runtime> Service<R> {
         pending: Arc<()>,
     ) {
         let mut pending = Some(pending);
-        let timeout = with_handshake(self.runtime.net(), REQUEST_TIMEOUT);
+        let mut timeout = with_handshake(self.runtime.net(), REQUEST_TIMEOUT);
         for _ in 0..REQUESTS_PER_CONNECTION {
             let served =
                 R::Async::timeout(timeout, self.serve_one(&mut sender, &mut receiver)).await;
             match (served, pending.take()) {
-                (Ok(Ok(())), _) if receiver.principal() == Principal::Cluster => continue,
+                (Ok(Ok(())), _) if receiver.principal() == Principal::Cluster => {
+                    // A starved member is late, and another handshake would make it later.
+                    timeout = SILENCE_MAX;
+                    continue;
+                }
                 (Ok(Ok(())), _) | (_, None) => {}
                 (Ok(Err(error)), _) => {
                     handshake::warn_if_denied(&from, &error);
