@@ -219,11 +219,8 @@ impl<R: Runtime> Heartbeats<R> {
         R::Async::select2(rest, self.master_client.contact().hurried()).await;
     }
 
-    /// Completes when a node with many groups knows another master. Other nodes send the next heartbeat soon enough.
+    /// Completes when the node knows another master.
     async fn successor_of(&self, master: Option<NodeId>) {
-        if self.groups.scan_interval().is_zero() {
-            return std::future::pending().await;
-        }
         loop {
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
             let current = self.master_client.master_node();
@@ -256,7 +253,11 @@ impl<R: Runtime> Heartbeats<R> {
                 match R::Async::select2(self.master_client.ask_node(node, call), replaced).await {
                     Select2::First(Some(Reply::Heard(heard))) => Some(heard),
                     Select2::First(_) => None,
-                    Select2::Second(()) => return,
+                    // The new master reports this node as down until it has a heartbeat.
+                    Select2::Second(()) => {
+                        target = self.master_client.master_node();
+                        continue;
+                    }
                 }
             };
             let Some(heard) = heard else {
@@ -265,7 +266,8 @@ impl<R: Runtime> Heartbeats<R> {
                 if target.is_none() {
                     return;
                 }
-                target = self.master_client.guess_master();
+                let known = self.master_client.master_node().filter(|it| *it != node);
+                target = known.or_else(|| self.master_client.guess_master());
                 continue;
             };
             self.apply_response(&heard).await;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use polyfs_model::availability::{Kind, LeaderChanges};
 use polyfs_runtime_sim::true_time;
+use polyfs_schema::status::Verdict;
 use polyfs_sim_tests::cluster::gray::{Direction, GrayFault, HANGS};
 
 use self::scenario::{Role, Scenario, Target};
@@ -266,6 +267,21 @@ fn all_disks_sync_in_5_s_and_a_node_dies() {
     each(Target::Everywhere, async |scenario: &Scenario| {
         scenario.disable_timeouts().await;
         stay_slow(scenario, GrayFault::SlowSyncs(5 * SECOND), true).await;
+    });
+}
+
+#[test]
+fn status_never_reports_an_outage_for_one_paused_node() {
+    each(Target::Host, async |scenario: &Scenario| {
+        let machine = &scenario.bed.machines()[scenario.victim];
+        machine.pause();
+        scenario.wait(ADAPTATION).await;
+        machine.resume();
+        let verdicts = scenario.record.verdicts(scenario.began);
+        if verdicts.iter().any(|it| it.1 == Verdict::Unavailable) {
+            scenario.violation(format!("status: {verdicts:.1?}"));
+        }
+        scenario.expect_no_failures(&Kind::ALL);
     });
 }
 
