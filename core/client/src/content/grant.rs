@@ -16,7 +16,7 @@ use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
 use super::positions::ReadPositions;
-use super::{commit, leaders, lease, outage, pages, queue, replies};
+use super::{commit, leaders, lease, outage, pages, queue, replies, timeouts};
 use crate::requests::pending::Owner;
 use crate::requests::send;
 use crate::routing::{Route, term_end};
@@ -40,6 +40,9 @@ pub(crate) fn on_response(
         )) => {
             if let Some(route) = route {
                 install(cx, ino, grant, &route);
+                if term_end(route.sent) <= cx.env.now.mono {
+                    timeouts::note_late_response(cx, ino);
+                }
             }
             queue::advance(cx, ino);
         }

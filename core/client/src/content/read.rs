@@ -19,7 +19,7 @@ use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
 use super::positions::ConfirmedPositions;
 use super::queued::ContentCall;
-use super::{borrowed, replies};
+use super::{borrowed, replies, timeouts};
 use crate::requests::send;
 use crate::routing::RegionMap;
 
@@ -192,6 +192,10 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
     }
     if lost {
         file.queue.push_front(reading.call);
+        // A recall waits for reads, so the lease has expired.
+        if !reading.lost && reading.failed.is_none() {
+            timeouts::note_late_response(cx, reading.ino);
+        }
         return;
     }
     if file.job.is_none() && !reading.parts.is_empty() {

@@ -105,6 +105,21 @@ fn time_out(cx: &mut ContentContext<'_>, ino: Ino, id: CallId) {
     replies::fail_waiting(cx, &call, FsError::Io);
 }
 
+/// A response came after the end of the lease that it grants or needs, so the file's calls start over. The cluster is slow
+/// rather than down, so their timeouts restart too.
+pub(super) fn note_late_response(cx: &mut ContentContext<'_>, ino: Ino) {
+    let (now, file) = (cx.env.now.mono, cx.files.file(ino));
+    let queued = file.queue.iter().map(ContentCall::id);
+    let mut is_awaited = false;
+    for id in queued.chain(file.back.syncs.iter().map(|sync| sync.id)) {
+        cx.env.deadlines.extend(now, id);
+        is_awaited = true;
+    }
+    if let Some(region) = cx.regions.meta_group(ino).filter(|_| is_awaited) {
+        cx.requests.troubles.note_late(now, region);
+    }
+}
+
 /// Credits every file with the progress of its unanswered requests.
 pub(crate) fn refresh_progress(cx: &mut ContentContext<'_>) {
     if cx.env.now.mono.since(cx.files.refreshed) >= REFRESH_INTERVAL {

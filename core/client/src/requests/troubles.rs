@@ -51,6 +51,8 @@ struct Failures {
 #[derive(Debug, Default)]
 pub(crate) struct Troubles {
     failures: SortedMap<Key, Failures>,
+    /// The first and the last of each region's latest series of responses that came too late for a lease.
+    late: SortedMap<GroupId, (Instant, Instant)>,
     last_input: Instant,
     /// No wait began before this.
     resumed: Instant,
@@ -68,6 +70,13 @@ impl Troubles {
     pub(crate) fn note_session(&mut self, now: Instant) {
         self.resumed = now;
         self.failures.retain(|_, it| it.is_data_lost);
+    }
+
+    /// A call must start over, because the lease that it needs has expired while the region was responding.
+    pub(crate) fn note_late(&mut self, now: Instant, region: GroupId) {
+        self.late
+            .retain(|_, (_, last)| now.since(*last) < FAILURE_LIFE);
+        self.late.entry(region).or_insert((now, now)).1 = now;
     }
 
     fn add_failure(&mut self, now: Instant, key: Key, since: Instant, is_data_lost: bool) {
@@ -136,6 +145,15 @@ pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
             trouble.waited = failures.last.since(failures.since);
             (trouble.failed, trouble.is_data_lost) = (failures.count, failures.is_data_lost);
             found.insert(*key, trouble);
+        }
+    }
+    for (region, (first, last)) in &troubles.late {
+        let waited = last.since(troubles.resumed.max(*first));
+        if waited >= STUCK_AFTER && now.since(*last) < FAILURE_LIFE {
+            // Some calls may still complete, so this does not count as an outage of reads.
+            let trouble = (found.entry((*region, false))).or_insert(Trouble::new(*region, false));
+            (trouble.waited, trouble.is_data_lost) = (trouble.waited.max(waited), false);
+            trouble.stuck += 1;
         }
     }
     let open = cx.requests.open.iter();

@@ -51,6 +51,30 @@ fn each_call_that_waits_for_a_lease_has_its_own_deadline() {
     assert!(took + A_SECOND >= CALL_DEADLINE, "it took {took:?}");
 }
 
+/// Each response takes longer than a lease lasts, as from nodes with 1% of a core.
+#[test]
+fn a_call_outlasts_leases_that_arrive_expired_and_is_reported_as_stuck() {
+    let mut net = Net::new(1, 5);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    let synced = start_sync(&mut net, file.0);
+    assert!(end(&mut net, synced).is_ok());
+    net.lose_leases(|_| {});
+    net.bottleneck.round_trip = LEASE_TERM;
+    let read = start_read(&mut net, file);
+    net.pass(CALL_DEADLINE * 3);
+    assert_eq!(net.outcomes.get(&(0, read)), None);
+    let troubles = net.clients[0].troubles();
+    assert!(
+        troubles.iter().any(|it| it.stuck > 0 && it.failed == 0),
+        "{troubles:?}"
+    );
+    net.bottleneck.round_trip = Duration::ZERO;
+    assert!(end(&mut net, read).is_ok());
+    net.pass(CALL_DEADLINE / 2);
+    assert_eq!(net.clients[0].troubles(), []);
+}
+
 /// A call that needs several responses does not get a full deadline for each (regrown seed 6033).
 #[test]
 fn a_call_has_one_deadline_for_all_its_requests() {
