@@ -40,7 +40,7 @@ pub enum CacheRequest {
 pub struct EntryKey(pub [u8; 32]);
 
 /// One state of a file's content.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileVersion {
     hash: [u8; 32],
     size: u64,

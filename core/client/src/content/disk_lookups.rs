@@ -88,22 +88,8 @@ impl DiskLookups {
 
     /// The version under which the file may be cached now.
     pub(super) fn version(&self, env: &Env, file: &FileState) -> Option<FileVersion> {
-        // Older mounts can return a lease without a fence although the chunks are ahead of the inode.
-        let is_usable = env.level >= Level::ERASURE && self.overdue.is_none();
-        let cluster = self.cluster.filter(|_| is_usable)?;
-        // The chunks may be ahead of the inode. A synced overwrite stays dirty until its mtime is committed.
-        let is_changing = file.is_dirty()
-            || file.job.is_some()
-            || file.lease.failed
-            || file.lease.stranded.is_some();
-        // Short-lived versions would only evict useful entries.
-        let has_active_writer = file.writers > 0 && file.back.writes > 0;
-        if (is_changing || has_active_writer) && !planted!("disk_cache_used_while_dirty") {
-            return None;
-        }
-        let attr = file.content.attr.as_ref()?;
-        file.allows(LeaseKind::Shared, env.now.mono)
-            .then(|| FileVersion::new(cluster, env.era.snapshot_era(), attr, file.content.number))
+        let cluster = self.cluster.filter(|_| self.overdue.is_none())?;
+        settled_version(env, file, cluster)
     }
 
     pub(super) fn start(
@@ -148,4 +134,24 @@ impl DiskLookups {
         self.requests
             .extend(range.map(|range| CacheRequest::Store(range, data.clone())));
     }
+}
+
+/// Names the content of a leased file, unless this mount is changing it. Equal versions have equal bytes.
+pub(super) fn settled_version(
+    env: &Env,
+    file: &FileState,
+    cluster: ClusterId,
+) -> Option<FileVersion> {
+    // The chunks may be ahead of the inode. A synced overwrite stays dirty until its mtime is committed.
+    let is_changing =
+        file.is_dirty() || file.job.is_some() || file.lease.failed || file.lease.stranded.is_some();
+    // Short-lived versions would only evict useful entries.
+    let has_active_writer = file.writers > 0 && file.back.writes > 0;
+    if (is_changing || has_active_writer) && !planted!("disk_cache_used_while_dirty") {
+        return None;
+    }
+    let attr = file.content.attr.as_ref()?;
+    // Older mounts can return a lease without a fence although the chunks are ahead of the inode.
+    (env.level >= Level::ERASURE && file.allows(LeaseKind::Shared, env.now.mono))
+        .then(|| FileVersion::new(cluster, env.era.snapshot_era(), attr, file.content.number))
 }

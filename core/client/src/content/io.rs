@@ -25,7 +25,16 @@ pub(crate) fn read(
     pages::on_handle_used(cx.files, handle);
     match cx.files.check_access(handle, ino, false) {
         Err(error) => replies::send(cx, id, Err(error)),
-        Ok(()) => queue::enqueue(cx, ino, ContentCall::Read { id, offset, size }),
+        Ok(()) => queue::enqueue(
+            cx,
+            ino,
+            ContentCall::Read {
+                id,
+                offset,
+                size,
+                fetched: None,
+            },
+        ),
     }
 }
 

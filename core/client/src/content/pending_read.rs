@@ -10,7 +10,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseSerial;
 
 use super::queued::ContentCall;
-use crate::disk_cache::CacheRange;
+use crate::disk_cache::{CacheRange, FileVersion};
 
 /// A read in flight.
 #[derive(Debug)]
@@ -18,6 +18,8 @@ pub(super) struct PendingRead {
     pub(super) ino: Ino,
     pub(super) call: ContentCall,
     pub(super) serial: LeaseSerial,
+    /// The file's version when the read began.
+    pub(super) version: Option<FileVersion>,
     pub(super) offset: u64,
     pub(super) len: usize,
     /// The start of the file: its inline data, or prefetched bytes.

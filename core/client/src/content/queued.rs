@@ -1,11 +1,14 @@
 //! The calls that wait in a file's queue for a lease.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{LeaseKind, MetaOp};
 use polyfs_schema::vfs::{AllocateMode, CopySource, Handle, Reply, SeekWhat};
 
+use crate::disk_cache::FileVersion;
 use crate::port::CallId;
 
 /// A call that needs a lease.
@@ -15,6 +18,8 @@ pub(super) enum ContentCall {
         id: CallId,
         offset: u64,
         size: u32,
+        /// The result of an attempt that outlasted its lease. It is valid if the next lease shows the same version.
+        fetched: Option<Box<(FileVersion, Bytes)>>,
     },
     Write {
         id: CallId,
@@ -31,15 +36,9 @@ pub(super) enum ContentCall {
         reply: Option<Reply>,
     },
     /// Write back, then change attributes.
-    SetAttr {
-        id: CallId,
-        set: SetAttr,
-    },
+    SetAttr { id: CallId, set: SetAttr },
     /// Write back, then change an extended attribute that does not outlive a write.
-    SetXattr {
-        id: CallId,
-        op: MetaOp,
-    },
+    SetXattr { id: CallId, op: MetaOp },
     Allocate {
         id: CallId,
         offset: u64,
@@ -56,9 +55,7 @@ pub(super) enum ContentCall {
         what: SeekWhat,
     },
     /// Returns the attributes by which the kernel validates its pages.
-    Revalidate {
-        id: CallId,
-    },
+    Revalidate { id: CallId },
 }
 
 impl ContentCall {

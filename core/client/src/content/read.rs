@@ -1,19 +1,21 @@
 //! Reads, which overlay dirty data on what the regions return, and lseek's search for data and holes.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::Fence;
+use polyfs_schema::ids::{ClusterId, Fence};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
 use polyfs_schema::vfs::{Reply, SeekWhat};
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
-use super::disk_lookups::Reader;
+use super::disk_lookups::{Reader, settled_version};
 use super::file::FileState;
 use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
@@ -89,11 +91,12 @@ pub(super) fn chunk_queries(
 }
 
 /// Starts a read; the lease allows it.
-pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
+pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, mut call: ContentCall) {
     let ContentCall::Read {
         id: call_id,
         offset,
         size,
+        ref mut fetched,
     } = call
     else {
         unreachable!("the caller starts only reads here");
@@ -101,6 +104,13 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     let id = cx.files.fresh();
     let file = cx.files.by_ino.entry(ino).or_default();
     file.reads_pages(offset, offset.saturating_add(u64::from(size)));
+    let settled = settled_version(cx.env, file, ClusterId::default());
+    if let Some((version, data)) = fetched.take().map(|it| *it)
+        && (Some(version) == settled || planted!("late_read_not_validated"))
+    {
+        file.pages_read(cx.env.now.mono);
+        return replies::send(cx, call_id, Ok(Reply::Data(data)));
+    }
     let head = file
         .content
         .head
@@ -124,6 +134,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
         ino,
         call,
         serial: file.lease.held.map(|held| held.serial).unwrap_or_default(),
+        version: settled,
         offset,
         len,
         inline: head.unwrap_or_else(|| content.inline_bytes()),
@@ -173,7 +184,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
 }
 
 pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
-    let reading = cx.files.reads.remove(&id).expect("the caller has it");
+    let mut reading = cx.files.reads.remove(&id).expect("the caller has it");
     let now = cx.env.now.mono;
     let file = cx.files.file(reading.ino);
     file.reads -= 1;
@@ -191,9 +202,15 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
         return replies::send(cx, reading.call.id(), Err(error));
     }
     if lost {
-        file.queue.push_front(reading.call);
         // A recall waits for reads, so the lease has expired.
-        if !reading.lost && reading.failed.is_none() {
+        let is_late = !reading.lost && reading.failed.is_none();
+        let result =
+            (reading.version.filter(|_| is_late)).map(|it| Box::new((it, reading.bytes())));
+        if let ContentCall::Read { fetched, .. } = &mut reading.call {
+            *fetched = result;
+        }
+        file.queue.push_front(reading.call);
+        if is_late {
             timeouts::note_late_response(cx, reading.ino);
         }
         return;

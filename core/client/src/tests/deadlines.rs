@@ -1,15 +1,17 @@
 //! The deadlines of calls that wait for one another.
 
+use alloc::vec;
 use core::time::Duration;
 
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CALL_DEADLINE, LEASE_TERM};
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{Call, Handle, RenameMode};
+use polyfs_schema::vfs::{Call, Handle, RenameMode, Reply};
 
 use super::cluster::ROOT;
-use super::content::{BOTH, create, end, open, start_sync, write};
+use super::content::{BOTH, create, end, open, start_sync, sync, write};
 use super::harness::Net;
 use super::names::{attr, make};
 use crate::port::CallId;
@@ -57,8 +59,7 @@ fn a_call_outlasts_leases_that_arrive_expired_and_is_reported_as_stuck() {
     let mut net = Net::new(1, 5);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
-    let synced = start_sync(&mut net, file.0);
-    assert!(end(&mut net, synced).is_ok());
+    sync(&mut net, 0, file.0);
     net.lose_leases(|_| {});
     net.bottleneck.round_trip = LEASE_TERM;
     let read = start_read(&mut net, file);
@@ -73,6 +74,33 @@ fn a_call_outlasts_leases_that_arrive_expired_and_is_reported_as_stuck() {
     assert!(end(&mut net, read).is_ok());
     net.pass(CALL_DEADLINE / 2);
     assert_eq!(net.clients[0].troubles(), []);
+}
+
+/// A grant arrives in time, but the data only after the lease has expired.
+#[test]
+fn a_read_that_outlasts_its_lease_completes_under_the_next() {
+    for is_overwritten in [false, true] {
+        let mut net = Net::new(2, 5);
+        let (ino, handle) = create(&mut net, 1);
+        write(&mut net, 1, (ino, handle), 0, &[1; 9000]);
+        sync(&mut net, 1, ino);
+        let file = (ino, open(&mut net, 0, ino, BOTH));
+        net.clients[0].set_level(Level::ERASURE);
+        net.lose_leases(|_| {});
+        let one_way = LEASE_TERM * 7 / 20;
+        net.bottleneck.round_trip = one_way;
+        let read = start_read(&mut net, file);
+        net.pass(one_way * 9 / 2);
+        assert_eq!(net.outcomes.get(&(0, read)), None);
+        if is_overwritten {
+            net.cluster.drop_leases();
+            net.cluster.chunks.values_mut().for_each(|it| it.fill(2));
+            net.cluster.change_content(ino);
+        }
+        assert!(net.run_until(LEASE_TERM * 4, |net| net.outcomes.contains_key(&(0, read))));
+        let expected = vec![1 + u8::from(is_overwritten); 9];
+        assert_eq!(net.outcomes[&(0, read)], Ok(Reply::Data(expected.into())));
+    }
 }
 
 /// A call that needs several responses does not get a full deadline for each (regrown seed 6033).
