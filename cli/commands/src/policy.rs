@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use polyfs_access::placement;
 use polyfs_access::status::ClusterView;
+use polyfs_cli_support::output;
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
@@ -28,6 +29,15 @@ pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Warns of the redundancy that a volume gives up with its policy.
+pub(crate) async fn warn(access: &ClusterAccess, policy: Option<&Policy>) {
+    let Some(policy) = policy else { return };
+    let warnings = placement::policy_warnings(access, policy).await;
+    for warning in warnings.unwrap_or_default() {
+        output::notice(&format!("warning: {warning}"));
+    }
+}
+
 /// Whether the cluster would refuse the policy even with all its nodes running.
 pub(crate) fn is_never_met(error: &VolumeError) -> bool {
     matches!(
@@ -38,6 +48,8 @@ pub(crate) fn is_never_met(error: &VolumeError) -> bool {
                 PolicyError::TooFewNodes { .. }
                     | PolicyError::TooFewTagged { .. }
                     | PolicyError::TooManyNodes(_)
+                    | PolicyError::TooFewMachines { .. }
+                    | PolicyError::UnevenZones { .. }
             )
     )
 }

@@ -433,7 +433,9 @@ async fn set_policy(
         }
         Some(new) => {
             policy::check(&found.record.name, &new)?;
-            Ok(volume::policy::set(access, &found, new).await?)
+            let changed = volume::policy::set(access, &found, new.clone()).await?;
+            policy::warn(access, Some(&new)).await;
+            Ok(changed)
         }
         None => Ok(found),
     }

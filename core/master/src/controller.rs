@@ -16,7 +16,6 @@ mod admin;
 mod conditions;
 mod copies;
 mod decide;
-pub(crate) mod domains;
 mod formation;
 mod free_space;
 pub mod health;
@@ -28,6 +27,7 @@ mod members;
 mod mount_problems;
 mod mounts;
 mod moves;
+mod policy_checks;
 mod quorums;
 mod shortages;
 #[cfg(test)]
@@ -54,9 +54,7 @@ pub use polyfs_schema::heartbeat::{
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::limits::{DEAD_AFTER, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{HealthReason, List};
-use polyfs_schema::placement::PolicyError;
 use polyfs_schema::planted;
-use polyfs_schema::pool::{Policy, PoolPhase};
 use polyfs_schema::request::Space;
 pub use polyfs_schema::split::Measure;
 use polyfs_schema::split::Split;
@@ -66,6 +64,7 @@ use polyfs_schema::writer::WriteCount;
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
+use super::domains::Domains;
 use super::entry::Entry;
 use super::state::MasterState;
 pub use polyfs_schema::handshake::MountInfo;
@@ -481,8 +480,8 @@ impl Controller {
         replaced
     }
 
-    pub(crate) fn domains(&self, state: &MasterState) -> domains::Domains {
-        domains::Domains::new(state, &self.boot_ids)
+    pub(crate) fn domains(&self, state: &MasterState) -> Domains {
+        Domains::of_members(state, &self.boot_ids)
     }
 
     /// How many bytes of replicated data the live nodes can still take.
@@ -553,44 +552,6 @@ impl Controller {
         all.filter(move |(node, _)| {
             self.liveness(now, *node) == Liveness::Alive && state.has_tag(*node, tag)
         })
-    }
-
-    /// The voters of a new pool, running ones first. It gets unreachable ones rather than fewer, as a group keeps them (P2).
-    ///
-    /// # Errors
-    /// If the cluster cannot meet the policy, or no quorum of these nodes is running and has free space.
-    pub fn first_nodes(
-        &self,
-        now: Instant,
-        state: &MasterState,
-        policy: &Policy,
-    ) -> Result<Vec<NodeId>, PolicyError> {
-        let voters = state.check_policy(policy)?;
-        let survey = survey::Survey::new(self, now, state, None);
-        let (nodes, mut layout) = (&survey.nodes, survey.layout());
-        // Counting the pools that are being created spreads a burst of them.
-        for pool in state.catalog.pools.values() {
-            if let PoolPhase::Reserved(first) = &pool.phase {
-                let sites =
-                    Vec::from_iter(first.voters.values().filter_map(|node| survey.site(*node)));
-                layout.first_holders(&sites, sites.len());
-            }
-        }
-        let suits = |site: &usize| {
-            nodes[*site].is_enrolled && state.has_tag(nodes[*site].id, policy.disks.as_deref())
-        };
-        let sites = layout.first_holders(&Vec::from_iter((0..nodes.len()).filter(suits)), voters);
-        let (needed, found) = (
-            voters / 2 + 1,
-            sites
-                .iter()
-                .filter(|site| layout.has_space(**site, 1))
-                .count(),
-        );
-        match found >= needed {
-            true => Ok(sites.iter().map(|site| nodes[*site].id).collect()),
-            false => Err(PolicyError::TooFewRunning { needed, found }),
-        }
     }
 
     /// The time since a node's last heartbeat, or since this master first knew of it.

@@ -10,12 +10,15 @@ use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::request::Space;
 
+use crate::domains::Topology;
 use crate::state::{Group, MasterState};
 
 /// The replicas that a group should have, given enough nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Goal {
     pub(crate) voters: usize,
+    /// The voters that its own setting or volume asks for. It has more only where the failure domains separate them.
+    pub(crate) voters_min: usize,
     /// Every other node of its tier has a non-voting copy.
     pub(crate) is_everywhere: bool,
     /// The nodes that may store it, as an index into [`Goals::tags`]. Tier 0 has all nodes.
@@ -25,6 +28,16 @@ pub(crate) struct Goal {
     pub(crate) pool: Option<VolumeId>,
     /// Only removed volumes read from its pool.
     pub(crate) is_abandoned: bool,
+}
+
+impl Goal {
+    /// The voters that it should have on nodes with this topology.
+    pub(crate) fn voters_in(&self, topology: &Topology) -> usize {
+        match planted!("voters_ignore_domains") && self.prefers_ssd {
+            true => self.voters,
+            false => topology.voters_max(self.voters).max(self.voters_min),
+        }
+    }
 }
 
 /// The goals of all groups.
@@ -38,8 +51,9 @@ pub(crate) struct Goals {
 }
 
 impl Goals {
-    /// `master_voters` is the master group's size unless a volume demands more.
-    pub(crate) fn new(state: &MasterState, master_voters: usize) -> Self {
+    /// `topology` gives that of the enrolled nodes with a tag, or of all.
+    pub(crate) fn new(state: &MasterState, topology: &dyn Fn(Option<&str>) -> Topology) -> Self {
+        let settings = state.chosen();
         let (mut tags, mut pools) = (vec![None], SortedMap::new());
         let (mut demand, mut is_everywhere) = (0, false);
         for (id, policy) in state.pool_policies() {
@@ -58,8 +72,13 @@ impl Goals {
                 .position(|it| *it == disks)
                 .unwrap_or(tags.len());
             tags.extend((tier == tags.len()).then_some(disks));
+            let own = match state.catalog.policy(policy.volume).map(|it| it.replicas) {
+                Some(Replicas::Count(count)) => usize::from(count),
+                Some(Replicas::Default | Replicas::All) | None => settings.replicas,
+            };
             let goal = Goal {
                 voters: policy.replicas,
+                voters_min: own.min(policy.replicas),
                 is_everywhere: policy.is_everywhere,
                 tier,
                 prefers_ssd: false,
@@ -72,19 +91,27 @@ impl Goals {
             (demand, is_everywhere) = (0, false);
         }
         let shared = Goal {
-            voters: state.chosen().replicas,
+            voters: settings.replicas,
+            voters_min: settings.replicas,
             ..Goal::default()
         };
-        let master = Goal {
-            voters: master_voters.max(demand),
+        let mut metadata = Goal {
+            voters: settings.replicas.max(demand),
+            is_everywhere,
+            prefers_ssd: true,
+            ..shared
+        };
+        let mut master = Goal {
+            voters: settings.master_replicas.max(demand),
+            voters_min: settings.replicas.min(settings.master_replicas),
             is_everywhere,
             ..shared
         };
-        let metadata = Goal {
-            voters: shared.voters.max(demand),
-            prefers_ssd: true,
-            ..master
-        };
+        // One volume's demand must not make the groups of other volumes depend on a machine or a zone.
+        let topologies = Vec::from_iter(tags.iter().map(|tag| topology(tag.as_deref())));
+        for goal in pools.values_mut().chain([&mut master, &mut metadata]) {
+            goal.voters = goal.voters_in(&topologies[goal.tier]);
+        }
         Self {
             tags,
             master,

@@ -14,6 +14,7 @@ extern crate std;
 
 mod compat;
 pub mod controller;
+mod domains;
 pub mod events;
 mod goals;
 pub mod join;

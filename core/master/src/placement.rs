@@ -15,6 +15,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
+use polyfs_schema::ids::NodeId;
+
+use crate::domains::{Crowding, Domain, Topology};
 
 /// The most partners of a node for each other replica of a region, unless a repair finds no other node.
 const PARTNERS_PER_REPLICA: usize = 32;
@@ -30,8 +33,7 @@ pub const fn scatter_width_max(replicas: usize) -> usize {
 /// A node, as placement sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeInfo {
-    pub(super) zone: u64,
-    pub(super) machine: u64,
+    pub(super) domain: Domain,
     /// The capacity in bytes; 1 if it is zero or unknown.
     pub(super) capacity: u64,
     /// The bytes that must stay free.
@@ -83,36 +85,37 @@ pub(super) struct GroupInfo {
     pub(super) prefers_ssd: bool,
     /// It is one of the initial groups, and none of them has been split. They are distributed by count, without throttling.
     pub(super) is_young: bool,
+    /// It is redundant, and is to have more voters. It rather waits for an unreachable node than crowds a domain.
+    pub(super) is_growing: bool,
+    /// The zone that gets a new replica if two are equally crowded.
+    pub(super) main_zone: Option<NodeId>,
 }
 
 /// The nodes that have a tag, or all nodes.
 pub(super) struct Tier {
     /// In order.
     nodes: Vec<usize>,
-    /// The number of their live zones.
-    zones: usize,
-    /// The number of their live machines.
-    machines: usize,
+    /// The topology of the live ones.
+    live: Topology,
+    /// That of those that are neither dead nor draining.
+    usable: Topology,
     /// The number of live nodes with SSDs.
     ssds: usize,
 }
 
 impl Tier {
-    pub(super) fn new(nodes: Vec<usize>, all: &[NodeInfo]) -> Self {
+    pub(super) fn new(nodes: Vec<usize>, usable: Topology, all: &[NodeInfo]) -> Self {
         let live = || {
             nodes
                 .iter()
                 .map(|node| &all[*node])
                 .filter(|it| it.is_open || it.is_awaited)
         };
-        let zones = SortedSet::from_iter(live().map(|it| it.zone)).len();
-        let machines = SortedSet::from_iter(live().map(|it| it.machine)).len();
-        let ssds = live().filter(|it| it.is_ssd).count();
         Self {
+            live: Topology::new(live().map(|it| it.domain)),
+            ssds: live().filter(|it| it.is_ssd).count(),
+            usable,
             nodes,
-            zones,
-            machines,
-            ssds,
         }
     }
 }
@@ -128,13 +131,6 @@ pub(super) struct Rules {
     pub(super) difference_min: u64,
     /// Changes with each pass, so that each samples different nodes and groups.
     pub(super) turn: usize,
-}
-
-/// How many other replicas of a group share a node's failure domains. The machine matters more.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Crowding {
-    machine: usize,
-    zone: usize,
 }
 
 /// The replicas that stay on a node.
@@ -269,19 +265,23 @@ impl Layout {
 
     /// The number of a group's holders, except `from`, in the failure domains of `node`.
     fn crowding(&self, group: usize, from: Option<usize>, node: usize) -> Crowding {
-        let (own, mut crowding) = (&self.nodes[node], Crowding::default());
-        for other in self.others(group, from).map(|other| &self.nodes[other]) {
-            crowding.machine += usize::from(other.machine == own.machine);
-            crowding.zone += usize::from(other.zone == own.zone);
-        }
-        crowding
+        let others = self.others(group, from).map(|it| self.nodes[it].domain);
+        self.nodes[node].domain.crowding(others)
     }
 
-    /// Replicas share a machine or a zone only if there are too few.
+    /// See [`Topology::allows`].
     fn allows(&self, group: usize, crowding: Crowding) -> bool {
-        let copies = self.groups[group].copies;
-        (crowding.machine == 0 || self.tier(group).machines < copies)
-            && (crowding.zone == 0 || self.tier(group).zones < copies)
+        let (tier, group) = (self.tier(group), &self.groups[group]);
+        let topology = if group.is_growing {
+            &tier.usable
+        } else {
+            &tier.live
+        };
+        topology.allows(group.copies, crowding)
+    }
+
+    fn is_outside_main_zone(&self, group: usize, node: usize) -> bool {
+        self.groups[group].main_zone != Some(self.nodes[node].domain.zone)
     }
 
     /// The number of a group's holders that would be new partners of `to`, and the largest scatter width among them.
@@ -339,6 +339,7 @@ impl Layout {
             let major = (
                 self.nodes[node].is_doubtful,
                 crowding,
+                self.is_outside_main_zone(group, node),
                 self.nodes[node].is_often_away,
                 self.would_leave_soon(group, node),
                 !self.is_preferred(group, node),
@@ -396,15 +397,15 @@ impl Layout {
         let from = self.others(group, None).max_by_key(rank)?;
         // If all domains had this many, there would be more replicas.
         let is_uneven = |others: usize, domains: usize| others * domains >= known.holders.len();
-        let now = crowding(from);
+        let (now, live) = (crowding(from), &self.tier(group).live);
         let zones = SortedSet::from_iter(
             self.others(group, None)
                 .filter(|_| now.zone > 0)
-                .map(|it| self.nodes[it].zone),
+                .map(|it| self.nodes[it].domain.zone),
         );
-        let may_improve = is_uneven(now.machine, self.tier(group).machines)
-            || is_uneven(now.zone, self.tier(group).zones)
-            || (1..self.tier(group).zones).contains(&zones.len());
+        let may_improve = is_uneven(now.machine, live.machines)
+            || is_uneven(now.zone, live.zones)
+            || (1..live.zones).contains(&zones.len());
         if !known.is_movable || !may_improve {
             return None;
         }

@@ -13,7 +13,7 @@ use polyfs_schema::messages::{Name, RefusalReason};
 use polyfs_schema::relay::{Endpoint, Routes};
 
 use crate::controller::abridged;
-use crate::controller::domains::host_of;
+use crate::domains::{Domains, Location, host_of};
 
 /// A node that has just responded. The master's view is not enough, since it takes seconds to notice a failure.
 #[derive(Clone, Debug)]
@@ -305,45 +305,59 @@ impl Tolerance {
     /// Each running node.
     #[must_use]
     pub fn nodes(&self) -> Vec<FailureDomain> {
-        self.domains(&|node| (node.id.to_string(), node.id.to_string()))
+        self.group(&|node| node, &|first| Some(first.id.to_string()))
     }
 
     /// The machines of the running nodes. A node without a boot ID has that of another node at its host address.
     #[must_use]
     pub fn machines(&self) -> Vec<FailureDomain> {
-        self.domains(&|node| {
-            let host = host_of(&node.address);
-            let reported = |node: &RunningNode| {
-                let name = node.host_name.as_deref().unwrap_or(host);
-                Some((node.boot_id?.to_string(), name.to_string()))
-            };
-            let mut neighbours = (self.running.iter()).filter(|it| host_of(&it.address) == host);
-            let found = reported(node).or_else(|| neighbours.find_map(reported));
-            found.unwrap_or_else(|| (host.into(), host.into()))
+        let domains = self.domains();
+        self.group(&|node| domains.physical_machine(node), &|first| {
+            let name = first
+                .host_name
+                .as_deref()
+                .filter(|_| first.boot_id.is_some());
+            Some(name.unwrap_or(host_of(&first.address)).into())
         })
     }
 
-    /// The named zones of the running nodes.
+    /// The named zones of the running nodes. A node without a zone is in that of its machine.
     #[must_use]
     pub fn zones(&self) -> Vec<FailureDomain> {
-        let mut zones = self.domains(&|node| (node.zone.clone(), node.zone.clone()));
-        zones.retain(|zone| !zone.name.is_empty());
-        zones
+        let domains = self.domains();
+        self.group(&|node| domains.of(node).zone, &|first| {
+            Some(first.zone.clone()).filter(|it| !it.is_empty())
+        })
     }
 
-    fn domains(
+    /// These boot IDs are current, so they also identify the machines.
+    fn domains(&self) -> Domains {
+        let identities = self.running.iter().map(|it| Some(it.boot_id?.to_string()));
+        let identities = Vec::from_iter(identities);
+        let locations = (self.running.iter().zip(&identities)).map(|(it, identity)| Location {
+            node: it.id,
+            address: &it.address,
+            zone: &it.zone,
+            identity: identity.as_deref(),
+            boot_id: it.boot_id,
+        });
+        Domains::new(&Vec::from_iter(locations))
+    }
+
+    /// Groups the running nodes by the node that stands for their domain. A domain without a name is left out.
+    fn group(
         &self,
-        key_and_name: &dyn Fn(&RunningNode) -> (String, String),
+        first_of: &dyn Fn(NodeId) -> NodeId,
+        name_of: &dyn Fn(&RunningNode) -> Option<String>,
     ) -> Vec<FailureDomain> {
-        let (mut indexes, mut all) = (SortedMap::new(), Vec::new());
+        let mut members = SortedMap::<_, Vec<_>>::new();
         for node in &self.running {
-            let (key, name) = key_and_name(node);
-            let index = *indexes.entry(key).or_insert(all.len());
-            if index == all.len() {
-                all.push((name, Vec::new()));
-            }
-            all[index].1.push(node.id);
+            members.entry(first_of(node.id)).or_default().push(node.id);
         }
+        let all = (self.running.iter()).filter_map(|it| {
+            let nodes = members.remove(&it.id)?;
+            Some((name_of(it)?, nodes))
+        });
         let domain = |(name, nodes): (String, Vec<NodeId>)| FailureDomain {
             may_fail: self.keeps_quorums(&nodes)
                 && self.check_relays(&nodes).is_ok()
@@ -352,7 +366,7 @@ impl Tolerance {
             name,
             nodes,
         };
-        all.into_iter().map(domain).collect()
+        all.map(domain).collect()
     }
 }
 
@@ -447,6 +461,18 @@ mod tests {
         );
         assert_eq!(tolerance.check(&[NodeId(1), NodeId(4)]), Ok(()));
         assert!(!tolerance.nodes()[1].may_fail);
+    }
+
+    #[test]
+    fn a_zone_includes_all_disks_of_its_machines() {
+        let nodes = [("a:1", ""), ("a:2", "x"), ("b:1", "y"), ("c:1", "z")];
+        let running = (nodes.iter().zip(1..))
+            .map(|((address, zone), id)| RunningNode::new(NodeId(id), address, zone, None));
+        let (voters, needed) = ([1, 2, 3].map(NodeId).into(), 2);
+        let tolerance = Tolerance::new(running.collect(), vec![Quorum { voters, needed }], false);
+        let zones = tolerance.zones();
+        let zones = Vec::from_iter(zones.iter().map(|it| (it.name.as_str(), it.may_fail)));
+        assert_eq!(zones, [("x", false), ("y", true), ("z", true)]);
     }
 
     #[test]

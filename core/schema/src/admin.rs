@@ -34,6 +34,8 @@ pub enum Request {
     Placement,
     /// [`Self::Order`], whose response is [`Answer::TypedOutcome`]. Level 10.
     TypedOrder(Order),
+    /// Lists the redundancy that a policy gives up, as the warnings of [`Answer::TypedOutcome`]. Level 10.
+    PolicyWarnings(super::pool::Policy),
 }
 
 /// An idempotent admin command.

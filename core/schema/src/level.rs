@@ -124,6 +124,8 @@ impl Level {
     pub const COURTESY: Self = Self(10);
     /// Mounts report stuck calls, failed calls and lost writes to the master.
     pub const MOUNT_HEALTH: Self = Self(10);
+    /// The master refuses a policy for its failure domains, and warns of the redundancy that one gives up.
+    pub const POLICY_DOMAINS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

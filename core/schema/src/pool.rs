@@ -122,6 +122,32 @@ pub enum PolicyError {
         "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume"
     )]
     UnreplicatedDefault,
+    /// Replicas would share a machine. Level 10.
+    #[error(
+        "{needed} replicas need {needed} machines, and the nodes that suit this policy are on {found}: add machines, or change --replicas or --disks"
+    )]
+    TooFewMachines {
+        /// The number of voters.
+        needed: usize,
+        /// The machines of the suitable nodes.
+        found: usize,
+    },
+    /// One zone would have a quorum. Level 10.
+    #[error(
+        "most of {needed} replicas would be in one zone, whose failure three replicas survive: add machines to the smaller zones, or lower --replicas"
+    )]
+    UnevenZones {
+        /// The number of voters.
+        needed: usize,
+    },
+    /// The data that another volume borrows would move into fewer zones. Level 10.
+    #[error(
+        "these disks are in too few zones or machines for volume {volume}, which shares data with this one: give it the same --disks first, or replace it with `polyfs volume copy {volume}`"
+    )]
+    WeakensClone {
+        /// That volume's name.
+        volume: String,
+    },
 }
 
 fn list_tags(tags: &[String]) -> String {

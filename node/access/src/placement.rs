@@ -5,7 +5,9 @@ use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::placement::PlacementStatus;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::status::Verdict;
 
 use crate::Access;
@@ -20,6 +22,24 @@ pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<Plac
         .await?
     {
         MasterReply::Operator(Answer::Placement(status)) => Some(status),
+        _ => None,
+    }
+}
+
+/// The redundancy that a volume gives up with this policy. `None` if the master is too old, or does not respond in time.
+pub async fn policy_warnings<R: Runtime>(
+    access: &Access<R>,
+    policy: &Policy,
+) -> Option<Vec<RefusalReason>> {
+    access.await_level().await;
+    if access.links().gate().level() < Some(Level::POLICY_DOMAINS) {
+        return None;
+    }
+    let request = MasterRequest::Operator(Request::PolicyWarnings(policy.clone()));
+    match access.ask_master(request).await? {
+        MasterReply::Operator(Answer::TypedOutcome(Ok(warnings))) => {
+            Some(warnings.iter().map(RefusalReason::from_coded).collect())
+        }
         _ => None,
     }
 }

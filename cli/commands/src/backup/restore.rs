@@ -370,7 +370,10 @@ async fn create_with_policy(
             (Some(refused), Err(error)) if job.policy_flags.is_empty() && is_never_met(&error) => {
                 (refused, error)
             }
-            (_, result) => return result,
+            (policy, result) => {
+                crate::policy::warn(access, policy.as_ref().filter(|_| result.is_ok())).await;
+                return result;
+            }
         };
         output::notice(&format!(
             "warning: volume {} cannot keep {}: {error}",

@@ -136,10 +136,12 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "If the count does not fall, start or add a machine with free space.",
             "polyfs status --watch",
         )),
-        HealthReason::BlocksDependOnZone { .. } => warning((
-            "If the count does not fall, start or add nodes with free space in the smaller zones.",
-            "polyfs status --watch",
-        )),
+        HealthReason::BlocksDependOnZone { .. } | HealthReason::VotersShareZone { .. } => {
+            warning((
+                "If the count does not fall, start or add nodes with free space in the smaller zones.",
+                "polyfs status --watch",
+            ))
+        }
         HealthReason::ReplicasDiverged { .. } => fail(Remedy::StopRestoredNode),
         HealthReason::ReplicasSetAside { node, .. } => {
             warn(Remedy::SalvageSetAside).on(facts.hosts.installation(*node))
@@ -161,6 +163,7 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         )),
         HealthReason::TooFewNodes { .. }
         | HealthReason::TooFewTagged { .. }
+        | HealthReason::TooFewDomains { .. }
         | HealthReason::TooManyNodes { .. } => warning((
             "Change the nodes or the policy.",
             "polyfs volume set --help",

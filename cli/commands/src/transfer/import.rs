@@ -107,6 +107,7 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
     let policy = create.initial_policy();
     let staged =
         volume::policy::create_with(access, &staged, &root, &choices, policy.as_ref()).await?;
+    crate::policy::warn(access, policy.as_ref()).await;
     let config = Session::config(&staged.record.name, false);
     let filled = async {
         let session = Session::open(client::open(access.clone(), config)).await?;

@@ -138,6 +138,7 @@ async fn stage(
         staging::discard(access, &staged).await?;
         return Err(VolumeError::TooManyPools.into());
     }
+    crate::policy::warn(access, Some(&wanted)).await;
     Ok(staged)
 }
 

@@ -34,6 +34,7 @@ pub(super) async fn create(
     let creation = async {
         let created =
             policy::create_with(access, name, &options, &choices, initial.as_ref()).await?;
+        crate::policy::warn(access, initial.as_ref()).await;
         match flags.is_empty()
             || flags
                 .change(policy::get(access, created.id).await?)
@@ -81,12 +82,14 @@ pub(super) async fn clone(
         };
     }
     overrides.schedule.clone_from(&options.modes.schedule);
-    clones::create_with(
+    let created = clones::create_with(
         access,
         (&source, snapshot),
         &options.name,
         &overrides,
         &progress_bar(&options.common),
     )
-    .await
+    .await?;
+    crate::policy::warn(access, overrides.policy.as_ref()).await;
+    Ok(created)
 }

@@ -10,7 +10,7 @@ use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_voter_count};
-use super::volume_health::{nodes_needed, volume_names};
+use super::volume_health::{lacks_domains, nodes_needed, volume_names};
 use super::{Controller, Liveness, abridged};
 use crate::entry::{Entry, Role};
 use crate::operator::Order;
@@ -142,7 +142,7 @@ impl Survey<'_> {
             .filter(|info| info.replicas.iter().any(|held| held.node == node));
         let unmet = here
             .map(|info| info.goal)
-            .filter(|goal| nodes_needed(self, *goal).is_some());
+            .filter(|goal| nodes_needed(self, *goal).is_some() || lacks_domains(self, *goal));
         losses.extend(
             volume_names(self.state, unmet)
                 .map(|volumes| RefusalReason::BreaksPolicy { node, volumes }),

@@ -67,13 +67,10 @@ impl Plan<'_, '_> {
             let others = || voters().filter(|held| held.replica != old.replica);
             let drawbacks = |held: &ReplicaSurvey<'_>| {
                 let node = &nodes[held.site];
-                let domains = || others().map(|other| nodes[other.site].domain);
+                let domains = others().map(|other| nodes[other.site].domain);
                 (
                     held.lacks_tag,
-                    domains()
-                        .filter(|it| it.machine == node.domain.machine)
-                        .count(),
-                    domains().filter(|it| it.zone == node.domain.zone).count(),
+                    node.domain.crowding(domains),
                     self.layout.is_full(held.site),
                     node.is_often_away,
                     info.goal.prefers_ssd && !node.is_ssd,

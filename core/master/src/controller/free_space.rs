@@ -6,7 +6,7 @@ use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
 
-use super::domains::{Domain, Domains};
+use crate::domains::{Domain, Domains};
 
 /// The bytes that can be written with `copies` replicas, given each node's free bytes.
 pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {

@@ -22,6 +22,7 @@ use polyfs_schema::time::Instant;
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
 use super::volume_health::VolumeHealth;
 use super::{ALIVE_WITHIN, Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
+use crate::domains::indispensable;
 use crate::entry::Role;
 
 /// The parts of the status that come from one survey.
@@ -45,6 +46,8 @@ struct Tally {
     suspect: usize,
     stalled: usize,
     crowded: usize,
+    /// These depend on a zone, although they could avoid that.
+    zone_bound: usize,
     electing: usize,
 }
 
@@ -150,15 +153,6 @@ impl Survey<'_> {
         })
     }
 
-    /// Whether one machine has several of a group's voters, and the others are no quorum.
-    fn depends_on_one_machine(&self, info: &GroupSurvey<'_>) -> bool {
-        let voters = info.replicas.iter().filter(|held| held.votes());
-        let machines = voters.map(|held| self.nodes[held.site].domain.machine);
-        let share = |machine| machines.clone().filter(|it| *it == machine).count();
-        let most = machines.clone().map(share).max().unwrap_or(0);
-        most > 1 && most * 2 >= machines.count()
-    }
-
     /// The groups without a leader, and since when.
     pub(super) fn leaderless(&self) -> SortedMap<GroupId, Instant> {
         let is_lost = |info: &GroupSurvey<'_>| {
@@ -229,7 +223,11 @@ impl Survey<'_> {
                 tally.unavailable += usize::from(!has_quorum);
                 tally.stalled += usize::from(has_quorum && is_stalled);
             }
-            tally.crowded += usize::from(self.depends_on_one_machine(info));
+            if indispensable(self.voter_domains(info).map(|it| it.machine)).is_some() {
+                tally.crowded += 1;
+            } else if self.tiers[info.goal.tier].topology.survives_any_zone(all) {
+                tally.zone_bound += usize::from(self.indispensable_zone(info).is_some());
+            }
             // A lack of tagged nodes has its own reason, and no repair to wait for.
             let least = if info.goal.tier == 0 {
                 info.goal.voters.min(self.settings.replicas)
@@ -253,6 +251,7 @@ impl Survey<'_> {
             suspect,
             stalled,
             crowded,
+            zone_bound,
             electing,
         } = self.tally();
         let mut reasons = Vec::new();
@@ -267,6 +266,9 @@ impl Survey<'_> {
         under_replicated += electing;
         if crowded > 0 {
             reasons.push(HealthReason::VotersShareMachine { count: crowded });
+        }
+        if zone_bound > 0 {
+            reasons.push(HealthReason::VotersShareZone { count: zone_bound });
         }
         if under_replicated > 0 && state.nodes.len() == 1 {
             reasons.push(HealthReason::SingleNode);
@@ -308,7 +310,8 @@ impl Survey<'_> {
             Verdict::Unavailable
         } else if stalled > 0 {
             Verdict::Unavailable
-        } else if under_replicated > 0 || crowded > 0 || !all_reachable || !volumes.is_ok() {
+        } else if under_replicated + crowded + zone_bound > 0 || !all_reachable || !volumes.is_ok()
+        {
             Verdict::Degraded
         } else {
             Verdict::Ok

@@ -13,6 +13,7 @@ use polyfs_schema::planted;
 use super::decide::Plan;
 use super::survey::{GroupSurvey, Leader, ReplicaSurvey};
 use super::{Directive, LOST_AFTER, Liveness, ReplicaFault};
+use crate::domains::Topology;
 use crate::entry::{Entry, Role};
 
 impl Plan<'_, '_> {
@@ -117,7 +118,8 @@ impl Plan<'_, '_> {
     }
 
     /// The target voters: live, caught-up replicas that stay, or [`partly_replaced`] if there are too few. It prefers replicas
-    /// that are reachable and not suspect, then the leader, then current voters, then new machines and zones.
+    /// that are reachable and not suspect, then the leader, then current voters, then new machines and zones. The sole votes of
+    /// two nodes go to one of them.
     fn wanted_voters(&self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> BTreeSet<ReplicaId> {
         let (current, target_voters) = (leader.report.voters(), info.target_voters);
         let is_suspect = |held: &ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
@@ -145,22 +147,23 @@ impl Plan<'_, '_> {
         let mut fit: Vec<&ReplicaSurvey<'_>> = info.replicas.iter().filter(is_fit).collect();
         let domain = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].domain;
         let mut chosen: Vec<&ReplicaSurvey<'_>> = Vec::new();
+        let zone = self.survey.indispensable_zone(info);
+        let sole_site =
+            (self.survey.sole_voter_site()).filter(|_| target_voters == 1 && info.goal.voters > 1);
         while chosen.len() < target_voters {
             let best = fit.iter().enumerate().min_by_key(|(_, held)| {
                 let (follows, unhealthy) = (held.replica != leader.replica, !is_healthy(held));
-                let others = chosen.iter().map(|other| domain(other));
-                let crowding = (
-                    others.clone().any(|it| it == domain(held)),
-                    others.filter(|it| it.zone == domain(held).zone).count(),
-                );
+                let crowding = domain(held).crowding(chosen.iter().map(|other| domain(other)));
                 let doubtful = is_suspect(held) || unhealthy;
                 (
                     doubtful,
                     held.lacks_tag,
+                    sole_site != Some(held.site),
                     follows,
                     unhealthy,
                     !held.votes(),
                     crowding,
+                    zone != Some(domain(held).zone),
                     held.replica,
                 )
             });
@@ -168,6 +171,16 @@ impl Plan<'_, '_> {
                 return partly_replaced(info, current);
             };
             chosen.push(fit.swap_remove(best));
+        }
+        // Placement separates new replicas, but copies arrive in any order.
+        if info.goal.is_everywhere && (3..target_voters).contains(&current.len()) {
+            let tier = &self.survey.tiers[info.goal.tier].topology;
+            let own = Topology::new(chosen.iter().map(|held| domain(held)));
+            if tier.separates(target_voters)
+                && (!own.separates(target_voters) || own.is_narrower_than(tier))
+            {
+                return partly_replaced(info, current);
+            }
         }
         match chosen.iter().filter(|held| is_healthy(held)).count() > target_voters / 2 {
             true => chosen.iter().map(|held| held.replica).compact_collect(),

@@ -34,8 +34,7 @@ impl NodeSurvey<'_> {
             .iter()
             .any(|held| held.suspect);
         NodeInfo {
-            zone: self.domain.zone.0,
-            machine: self.domain.machine.0,
+            domain: self.domain,
             capacity: of(|vitals| vitals.capacity_bytes).max(1),
             headroom,
             spare_bytes: free.saturating_sub(headroom),
@@ -93,7 +92,11 @@ impl Survey<'_> {
                 let held = info.replicas.iter().filter(|held| held.stays == stays);
                 held.map(|held| held.site).collect()
             };
+            let voters = info.leader.map_or(0, |it| it.voter_count());
+            let is_growing = (3..info.target_replicas).contains(&voters);
             loads.push(GroupInfo {
+                is_growing,
+                main_zone: is_growing.then(|| self.indispensable_zone(info)).flatten(),
                 bytes: info.bytes().max(u64::from(is_region)),
                 holders: sites_of(true),
                 former: sites_of(false),
@@ -120,7 +123,7 @@ impl Survey<'_> {
         let tiers = Vec::from_iter(
             self.tiers
                 .iter()
-                .map(|it| Tier::new(it.sites.clone(), &sites)),
+                .map(|it| Tier::new(it.sites.clone(), it.topology.clone(), &sites)),
         );
         let rules = Rules {
             pace: self.settings.moves_per_node,

@@ -19,6 +19,7 @@ mod leaders;
 mod locality;
 mod mount_problems;
 mod policies;
+mod shared_groups;
 mod space;
 mod voters;
 mod world;

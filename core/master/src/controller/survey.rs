@@ -15,12 +15,12 @@ use polyfs_schema::planted;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
-use super::domains::{Domain, separable_voters};
 use super::locality::Home;
 use super::{
     ALIVE_WITHIN, Controller, LeaderReport, Liveness, MemberReport, ReplicaFault, ReplicaReport,
     Weight, of_group,
 };
+use crate::domains::{Domain, Topology, indispensable};
 use crate::entry::Role;
 use crate::goals::{Goal, Goals, is_pooled};
 use crate::settings::Settings;
@@ -61,6 +61,8 @@ pub(super) struct TierSurvey {
     pub(super) usable: usize,
     /// How many of those are alive.
     present: usize,
+    /// That of the usable ones.
+    pub(super) topology: Topology,
 }
 
 impl TierSurvey {
@@ -72,6 +74,7 @@ impl TierSurvey {
             .iter()
             .map(|site| &nodes[*site])
             .filter(|node| node.is_usable);
+        let topology = Topology::new(usable.clone().map(|node| node.domain));
         let (usable, present) = (
             usable.clone().count(),
             usable.filter(|node| node.is_alive()).count(),
@@ -80,6 +83,7 @@ impl TierSurvey {
             sites,
             usable,
             present,
+            topology,
         }
     }
 }
@@ -311,14 +315,10 @@ impl<'a> Survey<'a> {
         let mut nodes: Vec<NodeSurvey<'a>> = ids.map(survey_node).collect();
         nodes.compact_sort_by_key(|node| node.id);
         let settings = state.chosen();
-        let enrolled = nodes
-            .iter()
-            .filter(|node| node.is_enrolled)
-            .map(|node| node.domain);
-        // The master group is never less replicated than the regions for this reason.
-        let master_goal = separable_voters(settings.master_replicas, enrolled)
-            .max(settings.replicas.min(settings.master_replicas));
-        let goals = Goals::new(state, master_goal);
+        let goals = Goals::new(state, &|tag| {
+            let enrolled = state.enrolled_nodes(tag).filter(|id| without != Some(*id));
+            Topology::new(enrolled.map(|id| domains.of(id)))
+        });
         let tiers = Vec::from_iter(
             goals
                 .tags
@@ -431,7 +431,7 @@ impl<'a> Survey<'a> {
     /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write. So growth must not count
     /// on an unreachable node, or it would use up the node that is to replace it.
     fn target_voters(&self, goal: Goal, current: usize) -> usize {
-        let (tier, goal) = (&self.tiers[goal.tier], goal.voters);
+        let tier = &self.tiers[goal.tier];
         // A node that loses its tag is no reason to shrink either.
         let enrolled = if planted!("untagged_voter_dropped") {
             tier.usable
@@ -440,13 +440,13 @@ impl<'a> Survey<'a> {
         };
         let kept = match planted!("dead_voter_dropped") {
             true => 1,
-            false => (current | 1).min(target_voter_count(goal, enrolled)),
+            false => (current | 1).min(target_voter_count(goal.voters, enrolled)),
         };
         let present = match planted!("grows_with_unreachable_node") {
             true => tier.usable,
             false => tier.present,
         };
-        target_voter_count(goal, present).max(kept)
+        target_voter_count(goal.voters_in(&tier.topology), present).max(kept)
     }
 
     /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A
@@ -505,7 +505,33 @@ impl<'a> Survey<'a> {
 
     /// How many of a goal's replicas the usable nodes can take.
     pub(super) fn placeable(&self, goal: Goal) -> usize {
-        target_replica_count(goal.voters, self.tiers[goal.tier].usable)
+        let tier = &self.tiers[goal.tier];
+        target_replica_count(goal.voters_in(&tier.topology), tier.usable)
+    }
+
+    /// The failure domain of each of a group's voters.
+    pub(super) fn voter_domains(
+        &self,
+        info: &GroupSurvey<'_>,
+    ) -> impl Iterator<Item = Domain> + Clone {
+        let voters = info.replicas.iter().filter(|held| held.votes());
+        voters.map(|held| self.nodes[held.site].domain)
+    }
+
+    /// The zone with most of a group's voters. It stays the same when their number changes.
+    pub(super) fn indispensable_zone(&self, info: &GroupSurvey<'_>) -> Option<NodeId> {
+        indispensable(self.voter_domains(info).map(|it| it.zone))
+    }
+
+    /// Of exactly two nodes, the one that gets the only vote of every group, so that the other may fail.
+    pub(super) fn sole_voter_site(&self) -> Option<usize> {
+        let master = &self.groups[0].replicas;
+        let has_vote = |site: usize| {
+            let mut held = master.iter().filter(|it| it.site == site);
+            held.any(|it| it.member.map_or(it.role, |it| it.role) == Role::Voter)
+        };
+        let enrolled = (0..self.nodes.len()).filter(|site| self.nodes[*site].is_enrolled);
+        (self.enrolled == 2).then(|| enrolled.min_by_key(|site| !has_vote(*site)))?
     }
 
     /// Whether a node has the tag that a goal requires.

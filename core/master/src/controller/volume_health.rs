@@ -22,6 +22,7 @@ enum Problem {
     SoleReplicaUnavailable,
     Unavailable,
     TooFewNodes { tier: usize, needed: usize },
+    TooFewDomains { needed: usize },
     UnderReplicated,
     WrongDisks { tier: usize },
     CopiesBehind,
@@ -156,6 +157,9 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                     tag: tag(tier),
                     usable: survey.tiers[tier].usable,
                 },
+                Problem::TooFewDomains { needed } => {
+                    HealthReason::TooFewDomains { volumes, needed }
+                }
                 Problem::WrongDisks { tier } => HealthReason::WrongDisks {
                     volumes,
                     tag: tag(tier),
@@ -204,6 +208,10 @@ fn problems_of(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<Problem> {
     problems.extend(
         nodes_needed(survey, info.goal).map(|needed| Problem::TooFewNodes { tier, needed }),
     );
+    if lacks_domains(survey, info.goal) {
+        let needed = info.goal.voters;
+        problems.push(Problem::TooFewDomains { needed });
+    }
     if info
         .replicas
         .iter()
@@ -212,6 +220,14 @@ fn problems_of(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<Problem> {
         problems.push(Problem::WrongDisks { tier });
     }
     problems
+}
+
+/// Whether a pool asks for more replicas than others, and has the nodes for them but not the machines or zones.
+pub(super) fn lacks_domains(survey: &Survey<'_>, goal: Goal) -> bool {
+    let tier = &survey.tiers[goal.tier];
+    goal.pool.is_some()
+        && (survey.settings.replicas + 1..=tier.usable).contains(&goal.voters)
+        && !tier.topology.separates(goal.voters)
 }
 
 /// The nodes that a pool needs, if too few are usable, unless the shared regions lack them too.

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
 
 use super::{GroupInfo, Layout, NodeInfo, PlannedMove};
@@ -24,15 +25,24 @@ impl NodeInfo {
 
 impl Layout {
     /// Chooses `count` of `nodes` for an empty group: those with space first, and unreachable ones last.
-    pub(crate) fn first_holders(&mut self, nodes: &[usize], count: usize) -> Vec<usize> {
+    pub(crate) fn first_holders(
+        &mut self,
+        nodes: &[usize],
+        count: usize,
+        main_zone: Option<NodeId>,
+    ) -> Vec<usize> {
         let group = self.groups.len();
-        self.groups.push(GroupInfo::default());
+        self.groups.push(GroupInfo {
+            main_zone,
+            ..GroupInfo::default()
+        });
         for _ in 0..count {
             let rank = |node: &usize| {
                 let known = &self.nodes[*node];
                 (
                     (!known.is_open, known.is_full, known.is_doubtful),
                     self.crowding(group, None, *node),
+                    self.is_outside_main_zone(group, *node),
                     known.is_often_away,
                     self.is_too_wide(*node, self.new_partners(group, None, *node)),
                     // By size, all pools that are created together would choose the same nodes.

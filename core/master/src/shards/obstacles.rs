@@ -10,9 +10,8 @@ use polyfs_schema::shard_health::{HolderState, Stripe};
 
 use super::{Holders, quorum};
 use crate::controller::abridged;
+use crate::domains::DOMAINS_MIN;
 
-/// With fewer zones, no placement survives the loss of each.
-const ZONES_MIN: usize = 3;
 /// The shards of the widest block, and the most of them that one zone should have.
 const WIDTH_MAX: usize = 6;
 const ZONE_SHARE: usize = 2;
@@ -30,7 +29,7 @@ pub(super) fn find<'a>(
         Vec::from_iter(nodes.map(|(id, _)| *id))
     });
     let members = [&up[..], &full, &unreachable].concat();
-    let has_zones = zone_count(members.iter(), holders) >= ZONES_MIN;
+    let has_zones = zone_count(members.iter(), holders) >= DOMAINS_MIN;
     // As in the regions: blocks would be wider or safer with the nodes that are full or unreachable.
     let awaits_nodes = up.len() < members.len().min(WIDTH_MAX)
         || zone_safe_width(&up, holders) < zone_safe_width(&members, holders);
@@ -94,7 +93,7 @@ fn zone_safe_width(nodes: &[NodeId], holders: &Holders) -> Option<usize> {
         *sizes.entry(zone(node, holders).ok_or(*node)).or_insert(0) += 1;
     }
     let width: usize = sizes.values().map(|size| ZONE_SHARE.min(*size)).sum();
-    (sizes.len() >= ZONES_MIN).then_some(width.min(WIDTH_MAX))
+    (sizes.len() >= DOMAINS_MIN).then_some(width.min(WIDTH_MAX))
 }
 
 /// Whether the holders that stay already have the share of this node's zone.

@@ -35,6 +35,19 @@ impl MasterState {
         tag.is_none_or(|tag| self.tags.get(&node).is_some_and(|it| it.contains(tag)))
     }
 
+    /// The members that may vote and hold any data.
+    pub fn voting_nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> + Clone {
+        self.nodes.iter().map(|(id, node)| (*id, node))
+    }
+
+    /// Those of them that are not draining and have the tag, if one is required.
+    pub(crate) fn enrolled_nodes(&self, tag: Option<&str>) -> impl Iterator<Item = NodeId> {
+        let nodes = self.voting_nodes().filter(|(_, it)| !it.draining);
+        nodes
+            .map(|it| it.0)
+            .filter(move |id| self.has_tag(*id, tag))
+    }
+
     /// Checks that the nodes that are not draining could meet a policy, and returns its number of voters.
     ///
     /// # Errors
@@ -42,8 +55,7 @@ impl MasterState {
     pub fn check_policy(&self, policy: &Policy) -> Result<usize, PolicyError> {
         let tag = policy.disks.as_deref();
         tag.map_or(Ok(()), check_tag)?;
-        let enrolled = self.nodes.iter().filter(|(_, it)| !it.draining);
-        let all = enrolled.clone().count().max(1);
+        let all = self.enrolled_nodes(None).count().max(1);
         let needed = match policy.replicas {
             Replicas::Count(count) if count > VOTERS_MAX || count.is_multiple_of(2) => {
                 return Err(PolicyError::InvalidCount(count));
@@ -52,13 +64,11 @@ impl MasterState {
             Replicas::All if all > ALL_NODES_MAX => return Err(PolicyError::TooManyNodes(all)),
             Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
         };
-        let found = enrolled
-            .clone()
-            .filter(|(id, _)| self.has_tag(**id, tag))
-            .count();
+        let found = self.enrolled_nodes(tag).count();
         match policy.disks.clone() {
             Some(tag) if found < needed => {
-                let tags = enrolled.filter_map(|(id, _)| self.tags.get(id)).flatten();
+                let enrolled = self.enrolled_nodes(None);
+                let tags = enrolled.filter_map(|id| self.tags.get(&id)).flatten();
                 let known = Vec::from_iter(tags.cloned().compact_collect::<Tags>());
                 Err(PolicyError::TooFewTagged {
                     tag,

@@ -66,6 +66,11 @@ messages! {
             "without {node} the data of {volumes} is lost: drain the node, or run `polyfs volume remove` first";
         BreaksPolicy { node: NodeId, volumes: List<Name> } = "breaks_policy",
             "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy with `polyfs volume set`";
+        OneReplica = "one_replica", "with one replica, the loss of a single disk loses the volume's data";
+        FewMachines { replicas: usize, machines: usize } = "few_machines",
+            "{replicas} replicas need {replicas} machines, and the nodes for this volume are on {machines}: the loss of one machine can make it unavailable";
+        FewZones { tag: Name, zones: usize } = "few_zones",
+            "the nodes with the tag {tag} are in only {zones} of the zones: the loss of one zone can make the volume unavailable";
         NodeRunning { node: NodeId } = "node_running", "{node} is running; drain it instead";
         LevelTooLow { needed: Level } = "level_too_low", "this needs feature level {needed}; upgrade all nodes and mounts first";
         StopsSoleRelay { node: NodeId, peer: NodeId } = "stops_sole_relay",

@@ -82,6 +82,8 @@ messages! {
             "{count} groups cannot commit, because each needs a node that is far behind or whose disk is full or stalled: start the stopped nodes, or wait";
         VotersShareMachine { count: usize } = "voters_share_machine",
             "{count} groups have most of their voters on one machine: keep it running until they have moved, which needs three machines with free space";
+        VotersShareZone { count: usize } = "voters_share_zone",
+            "{count} groups have most of their voters in one zone: keep it running until they have moved, which needs free space in the other zones";
         NodeReplaced { successor: NodeId, node: NodeId } = "node_replaced",
             "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
         ElectionsPending { count: usize } = "elections_pending",
@@ -94,6 +96,8 @@ messages! {
             "the policy of {volumes} needs {needed} nodes, and the cluster has {usable}: add nodes, or lower --replicas with `polyfs volume set`";
         TooFewTagged { volumes: List<Name>, needed: usize, tag: Name, usable: usize } = "too_few_tagged",
             "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set`";
+        TooFewDomains { volumes: List<Name>, needed: usize } = "too_few_domains",
+            "the {needed} replicas of {volumes} share machines, or are mostly in one zone: add machines to the smaller zones, or lower the number with `polyfs volume set NAME --replicas N`";
         WrongDisks { volumes: List<Name>, tag: Name } = "wrong_disks",
             "some data of {volumes} is on nodes without the tag {tag}: it moves as nodes with that tag have free space";
         CopiesBehind { volumes: List<Name>, nodes: List<NodeId> } = "copies_behind",

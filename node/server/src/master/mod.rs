@@ -44,6 +44,7 @@ use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
@@ -342,6 +343,10 @@ impl<R: Runtime> Master<R> {
             }
             Request::Placement => self.leader.with_term(|term_state, now| {
                 Answer::Placement(term_state.controller.placement(now.mono, &state))
+            }),
+            Request::PolicyWarnings(policy) => self.leader.with_term(|term_state, _| {
+                let warnings = term_state.controller.policy_warnings(&state, &policy);
+                Answer::TypedOutcome(Ok(warnings.iter().map(RefusalReason::to_coded).collect()))
             }),
             Request::Order(ref order) | Request::TypedOrder(ref order) => {
                 let outcome = self.controller.admin_command(order).await?;

@@ -36,7 +36,9 @@ pub(super) fn resolve<R: Runtime>(
             is_early.set(nodes.is_err() && !controller.can_judge(now.mono, &state));
             nodes.map(drop)
         };
-        let resolved = resolve_policy(&state, request, &place);
+        let domains = controller.check_domains(&state, &request);
+        let resolved = resolve_policy(&state, request, &place)
+            .and_then(|it| domains.map(|()| it).map_err(VolumeError::Policy));
         (!is_early.get()).then_some(resolved)
     })?
 }

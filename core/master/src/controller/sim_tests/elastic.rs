@@ -203,7 +203,7 @@ impl World {
 
     pub(super) fn zone(&self, node: NodeId) -> String {
         match self.state.nodes.get(&node) {
-            Some(known) if known.zone.is_empty() => domains::host_of(&known.address).into(),
+            Some(known) if known.zone.is_empty() => crate::domains::host_of(&known.address).into(),
             Some(known) => known.zone.clone(),
             None => node.to_string(),
         }
@@ -239,7 +239,7 @@ impl World {
         let is_crowded = others
             .iter()
             .any(|other| self.zone(*other) == self.zone(*node));
-        let goal = self.state.chosen().replicas;
+        let goal = self.state.chosen().replicas.max(self.goal(*group));
         if *group != GroupId::MASTER && zones.len() >= goal && is_crowded {
             self.broken = Some(format!(
                 "{group} is given a second replica in the zone of {node}"

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_schema::pool::Replicas;
+use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::volume::{Setting, VolumeChange, VolumeSettings};
 
 use super::super::*;

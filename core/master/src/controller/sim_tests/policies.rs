@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use polyfs_schema::ids::BootNumber;
 use polyfs_schema::placement::{TagReport, VolumePlacement};
-use polyfs_schema::pool::{PoolEntry, Replicas};
+use polyfs_schema::pool::{Policy, PolicyError, PoolEntry, Replicas};
 use polyfs_schema::volume::{Quota, RootSpec, VolumeChange, VolumeEntry, VolumeSettings};
 use polyfs_seeds::Sweep;
 

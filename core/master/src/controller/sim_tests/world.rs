@@ -6,7 +6,7 @@ use std::string::{String, ToString};
 
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::pool::Replicas;
+use polyfs_schema::pool::{Policy, Replicas};
 
 use super::super::survey::{target_replica_count, target_voter_count};
 use super::super::*;
@@ -238,7 +238,7 @@ impl World {
         let location = |id| {
             (
                 self.zone(id),
-                domains::host_of(&self.state.nodes[&id].address),
+                crate::domains::host_of(&self.state.nodes[&id].address),
             )
         };
         nodes.into_iter().map(location).collect()
@@ -255,7 +255,7 @@ impl World {
         );
         match self.pool(group) {
             Some(_) => demand.unwrap_or(setting),
-            None => setting.max(demand.unwrap_or(0)),
+            None => setting.max(demand.map_or(0, |it| self.separable(it))),
         }
     }
 
@@ -285,14 +285,18 @@ impl World {
         if group != GroupId::MASTER {
             return settings.replicas;
         }
-        let enrolled = self.state.nodes.iter().filter(|(_, node)| !node.draining);
-        let nodes = self.locations(enrolled.map(|(id, _)| *id));
-        let most = [7, 5, 3]
-            .into_iter()
-            .find(|it| *it <= settings.master_replicas && can_separate(&nodes, *it));
-        most.unwrap_or(7)
+        self.separable(settings.master_replicas)
             .max(settings.replicas)
             .min(settings.master_replicas)
+    }
+
+    /// The most voters up to `wanted` that can be apart.
+    fn separable(&self, wanted: usize) -> usize {
+        let enrolled = self.state.nodes.iter().filter(|(_, node)| !node.draining);
+        let nodes = self.locations(enrolled.map(|(id, _)| *id));
+        let mut counts = [7, 5].into_iter();
+        let most = counts.find(|it| *it <= wanted && can_separate(&nodes, *it));
+        most.unwrap_or(wanted.min(3))
     }
 
     /// Whether the settings, drains and removals leave room for so many voters. Failures play no part.
