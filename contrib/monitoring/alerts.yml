@@ -4,7 +4,7 @@ groups:
   - name: polyfs
     rules:
       - alert: PolyFSNodeDown
-        expr: max by (job, node) (polyfs_cluster_node_up) == 0
+        expr: max by (job, node) (polyfs_cluster_node_up) == 0 unless on (job, node) polyfs_cluster_node_copy_only == 1
         for: 30s
         labels: {severity: warning}
         annotations:

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::BoolishValueParser;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand as _};
@@ -94,6 +95,10 @@ pub struct NodeOptions {
     /// Never bootstrap a new cluster.
     #[arg(long)]
     pub join_only: bool,
+    /// Never vote, and hold only the copies of volumes with `--replicas all`, so that the node may be away at any time. It
+    /// implies --join-only.
+    #[arg(long, env = "POLYFS_COPY_ONLY", value_parser = BoolishValueParser::new())]
+    pub copy_only: bool,
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
     #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
     pub http: Option<String>,

@@ -204,6 +204,9 @@ impl Exporter {
             {
                 policies::series(out, &placed, &all);
             }
+            if let Some(nodes) = placement::copy_only_nodes(access, status.level.current).await {
+                policies::copy_only_series(out, &status.nodes, &nodes);
+            }
             known = Some(ClusterView::Cluster(status));
         };
         let _ = timeout(MASTER_TIMEOUT, requests).await;

@@ -73,6 +73,9 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
     if let Some(level) = options.max_feature_level {
         opened.limit_level(Level(level));
     }
+    if options.copy_only {
+        opened.set_copy_only()?;
+    }
     let config = JoinConfig {
         waypoints: waypoint::for_node(&runtime, options, opened.address()).await?,
         address: opened.address().to_owned(),

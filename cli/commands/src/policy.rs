@@ -128,24 +128,33 @@ impl PlacementRow {
     }
 }
 
-/// The master's view of tags and pools, unless it is unreachable.
+/// The master's view of tags and pools, and its list of copy-only nodes, unless it is unreachable.
 #[derive(Default)]
-pub(crate) struct Placement(Option<PlacementStatus>);
+pub(crate) struct Placement(Option<PlacementStatus>, Option<Vec<NodeId>>);
 
 impl Placement {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
             ClusterView::Cluster(status) => {
-                Self(placement::status(access, status.level.current).await)
+                let level = status.level.current;
+                let (placed, copy_only) = tokio::join!(
+                    placement::status(access, level),
+                    placement::copy_only_nodes(access, level)
+                );
+                Self(placed, copy_only)
             }
-            ClusterView::Headless(_) => Self(None),
+            ClusterView::Headless(_) => Self::default(),
         }
     }
 
     /// The row of one volume, if it has a pool.
     pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
         id.pool()?;
-        Self(placement::status(access, Level::POOLS).await).row(id)
+        Self(placement::status(access, Level::POOLS).await, None).row(id)
+    }
+
+    pub(crate) fn is_copy_only(&self, node: NodeId) -> Option<bool> {
+        Some(self.1.as_ref()?.contains(&node))
     }
 
     pub(crate) fn has_tags(&self) -> bool {

@@ -268,6 +268,7 @@ impl Observation {
             row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
             row.installation = row.id.and_then(|id| self.hosts.installation_name(id));
             row.tags = row.id.and_then(|id| self.placement.tags(id));
+            row.copy_only = row.id.and_then(|id| self.placement.is_copy_only(id));
             row.shards = row.id.and_then(|id| self.blocks.shards_on(id));
         }
         rows
@@ -366,6 +367,8 @@ fn cluster_text(
     for line in &status.nodes {
         let id = if line.id == status.master {
             format!("{} (master)", line.id)
+        } else if placement.is_copy_only(line.id) == Some(true) {
+            format!("{} (copy-only)", line.id)
         } else {
             line.id.to_string()
         };

@@ -40,6 +40,14 @@ pub trait OpenedNode {
     /// Disables the feature levels after `newest`.
     fn limit_level(&mut self, newest: Level);
 
+    /// Makes the node hold only non-voting copies.
+    ///
+    /// # Errors
+    /// If the implementation does not support that.
+    fn set_copy_only(&mut self) -> anyhow::Result<()> {
+        bail!("this node cannot be copy-only")
+    }
+
     /// Makes an empty node the first member of a new cluster without consulting a waypoint. This is safe only if the same
     /// process runs the only waypoint.
     fn bootstrap_alone(&mut self) -> anyhow::Result<()>;
@@ -249,6 +257,11 @@ impl OpenedNode for Opened {
 
     fn limit_level(&mut self, newest: Level) {
         self.store.levels = self.store.levels.up_to(newest);
+    }
+
+    fn set_copy_only(&mut self) -> anyhow::Result<()> {
+        self.store.is_copy_only = true;
+        Ok(())
     }
 
     fn bootstrap_alone(&mut self) -> anyhow::Result<()> {

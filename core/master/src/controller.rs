@@ -489,7 +489,8 @@ impl Controller {
     pub fn writable_bytes(&self, now: Instant, state: &MasterState) -> u64 {
         let live = self.tier_vitals(now, state, None);
         let free = Vec::from_iter(live.map(|(node, vitals)| (node, vitals.free_bytes())));
-        let copies = survey::target_replica_count(state.chosen().replicas, state.nodes.len());
+        let copies =
+            survey::target_replica_count(state.chosen().replicas, state.voting_nodes().count());
         free_space::writable_bytes(&free, &self.domains(state), copies)
     }
 
@@ -508,9 +509,8 @@ impl Controller {
                 .map(|(node, it)| (node, it.free_bytes())),
         );
         let nodes = state
-            .nodes
-            .keys()
-            .filter(|node| state.has_tag(**node, tag))
+            .voting_nodes()
+            .filter(|(node, _)| state.has_tag(*node, tag))
             .count();
         match policy.is_everywhere {
             // While no node has the tag, the data stays where it is.
@@ -541,8 +541,8 @@ impl Controller {
         })
     }
 
-    /// The vitals of the live nodes with a tag.
-    fn tier_vitals(
+    /// The vitals of the live nodes that may vote, and that have the tag if one is given.
+    pub fn tier_vitals(
         &self,
         now: Instant,
         state: &MasterState,
@@ -550,7 +550,9 @@ impl Controller {
     ) -> impl Iterator<Item = (NodeId, &Vitals)> {
         let all = self.vitals.iter().map(|(node, vitals)| (*node, vitals));
         all.filter(move |(node, _)| {
-            self.liveness(now, *node) == Liveness::Alive && state.has_tag(*node, tag)
+            self.liveness(now, *node) == Liveness::Alive
+                && state.has_tag(*node, tag)
+                && !state.is_copy_only(*node)
         })
     }
 
@@ -571,9 +573,8 @@ impl Controller {
             .map(|(node, rate)| format!("{node} ({:.1} Mbit/s)", rate as f64 / 125_000.0))
             .collect();
         let away: Vec<NodeId> = state
-            .nodes
-            .keys()
-            .copied()
+            .voting_nodes()
+            .map(|(node, _)| node)
             .filter(|node| state.is_often_away(*node))
             .collect();
         let mut notes = Vec::new();

@@ -245,6 +245,11 @@ impl Layout {
         self.nodes[node].is_open && self.nodes[node].spare_bytes >= bytes
     }
 
+    /// The free bytes that a node has left for new replicas.
+    pub(super) fn spare_bytes(&self, node: usize) -> u64 {
+        self.nodes[node].spare_bytes
+    }
+
     fn fill(&self, node: usize) -> f64 {
         self.assignments[node].bytes as f64 / self.nodes[node].capacity as f64
     }

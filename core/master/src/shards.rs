@@ -59,7 +59,7 @@ impl ShardLedger {
             self.complete_at = Some(now);
         }
         self.draining
-            .retain(|id, _| state.nodes.get(id).is_some_and(|it| it.draining));
+            .retain(|id, _| state.nodes.contains_key(id) && !plan::takes_shards(state, *id));
         is_used && now >= self.next_poll
     }
 
@@ -71,7 +71,7 @@ impl ShardLedger {
         holders: &Holders,
     ) -> Vec<(NodeId, SealPlan)> {
         self.next_poll = now + POLL_INTERVAL;
-        for (id, _) in state.nodes.iter().filter(|(_, it)| it.draining) {
+        for id in (state.nodes.keys()).filter(|id| !plan::takes_shards(state, **id)) {
             self.draining.entry(*id).or_insert(now);
         }
         self.reports

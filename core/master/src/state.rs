@@ -99,6 +99,8 @@ pub struct MasterState {
     write_losses: write_losses::LossTable,
     /// The nodes that have tags.
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
+    /// The nodes that were last started with `--copy-only`.
+    copy_only: BTreeSet<NodeId>,
     /// The sessions whose mounts have no timeout.
     patient: BTreeSet<SessionId>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
@@ -201,6 +203,7 @@ impl MasterState {
             hosts: SortedMap::new(),
             write_losses: SortedMap::new(),
             tags: BTreeMap::new(),
+            copy_only: BTreeSet::new(),
             patient: BTreeSet::new(),
             applying_at: None,
         }
@@ -303,6 +306,7 @@ impl MasterState {
                 capacity,
                 draining: false,
             }),
+            Entry::JoinCopyOnly(joiner) => self.join_copy_only(joiner),
             Entry::SetDraining { node, draining } => self.set_draining(node, draining),
             Entry::Drain { node, others_min } => self.drain(node, others_min),
             Entry::SetDead { node, dead } => self.set_dead(node, dead),
@@ -664,6 +668,7 @@ impl MasterState {
             .chain(dead)
             .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
             .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
+            .chain(self.copy_only.iter().map(|id| Piece::CopyOnly(*id)))
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
@@ -712,6 +717,7 @@ impl MasterState {
                 Piece::WriteLosses(id, value) => drop(state.write_losses.insert(id, value)),
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Patient(id) => drop(state.patient.insert(id)),
+                Piece::CopyOnly(id) => drop(state.copy_only.insert(id)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

@@ -86,12 +86,13 @@ impl Controller {
                 && controller.liveness(now, *id) == Liveness::Alive
             {
                 let faults = disk_faults(*id, &node.address, vitals);
-                is_degraded |= !faults.is_empty();
+                let is_needed = !state.is_copy_only(*id);
+                is_degraded |= is_needed && !faults.is_empty();
                 reasons.extend(faults);
                 if !is_stalled(vitals)
                     && let Some((reason, degrades)) = self.outlier_reason(now, *id, &node.address)
                 {
-                    is_degraded |= degrades;
+                    is_degraded |= is_needed && degrades;
                     reasons.push(reason);
                 }
             }

@@ -36,6 +36,8 @@ pub enum Request {
     TypedOrder(Order),
     /// Lists the redundancy that a policy gives up, as the warnings of [`Answer::TypedOutcome`]. Level 10.
     PolicyWarnings(super::pool::Policy),
+    /// Lists the copy-only nodes. Level 10.
+    CopyOnlyNodes,
 }
 
 /// An idempotent admin command.
@@ -102,6 +104,8 @@ pub enum Answer {
     Placement(super::placement::PlacementStatus),
     /// The response to [`Request::TypedOrder`]: the warnings of a command that took effect, or the reasons for its refusal.
     TypedOutcome(Result<Vec<CodedReason>, Vec<CodedReason>>),
+    /// The response to [`Request::CopyOnlyNodes`].
+    CopyOnlyNodes(Vec<NodeId>),
 }
 
 /// The category of an event.

@@ -126,6 +126,8 @@ impl Level {
     pub const MOUNT_HEALTH: Self = Self(10);
     /// The master refuses a policy for its failure domains, and warns of the redundancy that one gives up.
     pub const POLICY_DOMAINS: Self = Self(10);
+    /// A node can hold only non-voting copies.
+    pub const COPY_ONLY_NODES: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -297,6 +297,8 @@ pub enum Entry {
     SetPatient(SessionId, bool),
     /// Records that a mount has lost writes, and drops the oldest records. Level 10.
     WritesLost(VolumeId, super::mount_health::WriteLoss),
+    /// [`Self::Join`] for a node that is copy-only until its next start. Level 10.
+    JoinCopyOnly(super::master_rpc::Joiner),
 }
 
 impl Entry {

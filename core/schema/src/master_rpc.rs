@@ -98,6 +98,8 @@ pub enum MasterRequest {
     },
     /// Reports or lists the troubles of mounts. Level 10.
     MountHealth(super::mount_health::MountHealthRequest),
+    /// [`Self::Join`] for a node that is copy-only until its next start. Level 10.
+    JoinCopyOnly(Joiner),
 }
 
 impl MasterRequest {

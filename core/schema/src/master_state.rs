@@ -185,6 +185,8 @@ pub enum Piece {
     Patient(SessionId),
     /// The recent losses of writes on a volume, oldest first. Level 10.
     WriteLosses(VolumeId, Vec<super::mount_health::WriteLoss>),
+    /// A copy-only node. Level 10.
+    CopyOnly(NodeId),
 }
 
 impl Group {

@@ -239,6 +239,52 @@ def check_obstacles() -> None:
     passed("a restore keeps as much of a policy as the cluster can meet")
 
 
+def check_copy_only() -> None:
+    cluster = Cluster(1, 3, "--tag hdd")
+
+    def start_laptop(flags: str) -> Process:
+        cluster.flags = f"--tag ssd {flags}"
+        return cluster.start_node(3)
+
+    def await_laptop(**wanted: object) -> None:
+        def holds(found: Any) -> bool:
+            rows = [it for it in found["nodes"] if it["id"] == 4]
+            is_ok = found["health"] == "ok" and not found["why"]
+            return is_ok and bool(rows) and wanted.items() <= rows[0].items()
+
+        cluster.wait(holds)
+
+    laptop = start_laptop("--copy-only")
+    await_laptop(state="alive", copy_only=True, replicas=0)
+    assert "n4 (copy-only)" in run("status")
+    run("volume create fast --disks ssd --replicas 1", 1, "tag ssd")
+    run("volume create scratch --replicas 1", 0, "warning: with one replica")
+    run("volume remove scratch --now")
+    shared = cluster.create("shared", "--replicas all")
+    shared.put("file", DATA)
+    await_nodes("shared", [1, 2, 3, 4])
+    # The master group, two metadata regions and the pool.
+    await_laptop(replicas=4, leaders=0)
+    run("node ok-to-stop n4")
+    laptop.kill()
+    laptop.wait()
+    await_laptop(state="silent")
+    assert volume("show shared")["placement"]["behind"] == [4]
+    run("node ok-to-stop n2")
+    shared.put("later", DATA)
+    passed("a copy-only node gets only copies, and may be away")
+
+    laptop = start_laptop("")
+    await_laptop(state="alive", copy_only=False)
+    laptop.terminate()
+    laptop.wait()
+    cluster.nodes.append(start_laptop("--copy-only"))
+    await_laptop(state="alive", copy_only=True, replicas=4, leaders=0)
+    assert sorted(status()["mrg"]["members"]) == [1, 2, 3]
+    assert shared.get("later") == DATA
+    passed("the flag applies to one start")
+
+
 def check_churn(count: int) -> None:
     cluster = Cluster(1, 3)
     Tree("source").put("file", DATA[:100_000])
@@ -265,6 +311,7 @@ if __name__ == "__main__":
     CASES = {
         "commands": check_commands,
         "obstacles": check_obstacles,
+        "copy-only": check_copy_only,
         "churn": lambda: check_churn(int(SIZES[0])),
     }
     main(CASES[CASE])

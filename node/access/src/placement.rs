@@ -2,7 +2,7 @@
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::RefusalReason;
@@ -22,6 +22,18 @@ pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<Plac
         .await?
     {
         MasterReply::Operator(Answer::Placement(status)) => Some(status),
+        _ => None,
+    }
+}
+
+/// The nodes that hold only non-voting copies. `level` is the cluster's. `None` if the master does not respond in time.
+pub async fn copy_only_nodes<R: Runtime>(access: &Access<R>, level: Level) -> Option<Vec<NodeId>> {
+    if level < Level::COPY_ONLY_NODES {
+        return Some(Vec::new());
+    }
+    let request = MasterRequest::Operator(Request::CopyOnlyNodes);
+    match access.ask_master(request).await? {
+        MasterReply::Operator(Answer::CopyOnlyNodes(nodes)) => Some(nodes),
         _ => None,
     }
 }

@@ -74,6 +74,8 @@ pub struct Store<R: Runtime> {
     pub levels: Levels,
     /// The budget for the queues of its node.
     pub memory: MemoryBudget,
+    /// Whether its node joins as one that holds only non-voting copies.
+    pub is_copy_only: bool,
     /// The data directory.
     pub dir: Arc<R::Dir>,
     /// The recovered log.
@@ -301,6 +303,7 @@ impl<R: Runtime> Store<R> {
             identity,
             levels: Levels::BUILD,
             memory: MemoryBudget::default(),
+            is_copy_only: false,
             watermark: log.writer.keep_watermark(&*dir),
             recovered,
             dir,

@@ -26,7 +26,7 @@ use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::store::Store;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
-use polyfs_schema::level::{Levels, UnknownLevel};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::waypoint::Claim;
@@ -117,6 +117,7 @@ struct Driver<R: Runtime> {
     dir: Arc<R::Dir>,
     identity: StoreIdentity,
     levels: Levels,
+    is_copy_only: bool,
     config: JoinConfig,
     process: u128,
     machine: Join,
@@ -154,7 +155,7 @@ pub async fn join<R: Runtime>(
         store: identity.store,
         boot: identity.boot,
         expect: config.expect,
-        join_only: config.join_only,
+        join_only: config.join_only || store.is_copy_only,
         record,
     };
     let (inbox, inputs) = mpsc::unbounded();
@@ -166,6 +167,7 @@ pub async fn join<R: Runtime>(
         dir,
         identity,
         levels: store.levels,
+        is_copy_only: store.is_copy_only,
         config,
         process,
         inbox,
@@ -190,6 +192,7 @@ impl<R: Runtime> Joined<R> {
         let membership = MembershipCheck {
             node: node.clone(),
             joiner: self.driver.joiner(),
+            is_copy_only: self.driver.is_copy_only,
         };
         let runtime = self.driver.runtime.clone();
         runtime.spawn(membership.watch(tell));
@@ -308,9 +311,9 @@ impl<R: Runtime> Driver<R> {
 
     fn join_via(&self, address: String, cluster: ClusterId) {
         let (runtime, inbox, joiner) = (self.runtime.clone(), self.inbox.clone(), self.joiner());
-        let levels = self.levels;
+        let (levels, is_copy_only) = (self.levels, self.is_copy_only);
         self.runtime.spawn(async move {
-            let answer = join_at(&runtime, &address, cluster, joiner, levels).await;
+            let answer = join_at(&runtime, &address, cluster, joiner, levels, is_copy_only).await;
             let _ = inbox.unbounded_send(Input::Joined(answer));
         });
     }
@@ -414,6 +417,7 @@ async fn join_at<R: Runtime>(
     cluster: ClusterId,
     joiner: Joiner,
     levels: Levels,
+    is_copy_only: bool,
 ) -> JoinAnswer {
     let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]).knowing(levels);
     let access = match Access::outside(runtime.clone(), finder).await {
@@ -430,7 +434,19 @@ async fn join_at<R: Runtime>(
     if access.cluster() != cluster {
         return JoinAnswer::Failed;
     }
-    match access.ask_master(MasterRequest::Join(joiner)).await {
+    let request = if is_copy_only {
+        access.await_level().await;
+        if access.links().gate().level() < Some(Level::COPY_ONLY_NODES) {
+            return JoinAnswer::Refused(format!(
+                "--copy-only needs feature level {}; upgrade all nodes and mounts first",
+                Level::COPY_ONLY_NODES
+            ));
+        }
+        MasterRequest::JoinCopyOnly(joiner)
+    } else {
+        MasterRequest::Join(joiner)
+    };
+    match access.ask_master(request).await {
         Some(MasterReply::Joined(node)) => JoinAnswer::Accepted { cluster, node },
         Some(MasterReply::Removed) => JoinAnswer::Refused(JoinError::Removed.to_string()),
         Some(MasterReply::ComeBackEmpty) => {

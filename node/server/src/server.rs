@@ -239,10 +239,10 @@ impl<R: Runtime> Server<R> {
                 let answer = move |reply, payload| from.reply(id, reply, payload);
                 self.node.renew_leases(&frame, Box::new(answer));
             }
-            Call::Master(MasterRequest::Join(joiner)) if self.has_masters_id(from, &joiner) => {
+            Call::Master(request) if self.has_masters_id(from, &request) => {
                 let (node, from) = (self.node.clone(), Arc::clone(from));
                 self.node.runtime().spawn(async move {
-                    let reply = node.ask_master(MasterRequest::Join(joiner)).await;
+                    let reply = node.ask_master(request).await;
                     let reply = reply.map_or(Reply::NotMaster { leader: None }, Reply::Master);
                     from.reply(id, reply, Bytes::new());
                 });
@@ -321,7 +321,10 @@ impl<R: Runtime> Server<R> {
     /// Whether a node announces its own start while it is believed to be the master. It may be a second process on a
     /// copy of the store, which the master must refuse (P1). No node dials its own ID, so this node forwards the
     /// request.
-    fn has_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
+    fn has_masters_id(&self, from: &Conn, request: &MasterRequest) -> bool {
+        let (MasterRequest::Join(joiner) | MasterRequest::JoinCopyOnly(joiner)) = request else {
+            return false;
+        };
         matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
             && !planted!("copy_asks_itself")
     }

@@ -93,6 +93,8 @@ impl Facts {
         for node in &mut nodes {
             node.response = assessment.responses.remove(&node.id);
         }
+        // A copy-only node may be away. If it still votes, status has a reason for that.
+        nodes.retain(|it| it.is_up || placement.is_copy_only(it.id) != Some(true));
         let observed = Observation {
             known,
             reasons,

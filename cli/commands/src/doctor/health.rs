@@ -174,6 +174,9 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Wait. If this lasts, start the missing nodes or free space on them.",
             "polyfs status --watch",
         )),
+        HealthReason::CopyOnlyVoters { .. } => warn(Remedy::AddNode(
+            "Keep those nodes running. If their votes do not move, add a node.",
+        )),
         HealthReason::SealingOverridden { .. } => warning((
             "Change the policy, or set --erasure-after off.",
             "polyfs volume set --help",

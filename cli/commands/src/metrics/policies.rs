@@ -2,13 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::placement::PlacementStatus;
 use polyfs_schema::pool::Policy;
-use polyfs_schema::status::Verdict;
+use polyfs_schema::status::{NodeLine, Verdict};
 
 use super::exposition::Exposition;
 use crate::policy::replicas_text;
+
+pub(super) fn copy_only_series(out: &mut Exposition, nodes: &[NodeLine], copy_only: &[NodeId]) {
+    for node in nodes {
+        out.with(&[("node", &node.id.to_string())]);
+        out.flag(
+            "cluster_node_copy_only",
+            "Whether the node holds only non-voting copies.",
+            copy_only.contains(&node.id),
+        );
+    }
+}
 
 pub(super) fn series(
     out: &mut Exposition,

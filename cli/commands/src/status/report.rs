@@ -77,6 +77,7 @@ pub(crate) struct NodeRow {
     pub(super) installation: Option<&'static str>,
     zone: String,
     pub(super) tags: Option<Tags>,
+    pub(crate) copy_only: Option<bool>,
     state: &'static str,
     version: String,
     used_bytes: u64,
@@ -95,6 +96,7 @@ impl NodeRow {
             host: None,
             installation: None,
             tags: None,
+            copy_only: None,
             zone: line.zone.clone(),
             state: state_name(line.state),
             version: line.version.clone(),
@@ -120,6 +122,7 @@ impl NodeRow {
     pub(crate) fn fill_from(&mut self, earlier: &Self) {
         self.zone.clone_from(&earlier.zone);
         self.tags.clone_from(&earlier.tags);
+        self.copy_only = earlier.copy_only;
         self.version.clone_from(&earlier.version);
         self.used_bytes = earlier.used_bytes;
         self.capacity_bytes = earlier.capacity_bytes;

@@ -371,6 +371,7 @@ impl Mount {
                         | MasterRequest::TypedStatus
                         | MasterRequest::MountHealth(_)
                         | MasterRequest::Join(_)
+                        | MasterRequest::JoinCopyOnly(_)
                         | MasterRequest::OpenWriter(_)
                         | MasterRequest::RenewWithSettings { .. }
                         | MasterRequest::SetPatient { .. }

@@ -69,7 +69,8 @@ impl Controller {
                 let awaited = survey.awaited_replacements();
                 warning =
                     awaited.map(|(groups, nodes)| RefusalReason::NoReplacement { groups, nodes });
-                let others_min = if *force { 1 } else { survey.settings.replicas };
+                let is_free = *force || state.is_copy_only(*node);
+                let others_min = if is_free { 1 } else { survey.settings.replicas };
                 let (node, others_min) = (
                     *node,
                     u8::try_from(others_min).expect("the count has a small bound"),
@@ -132,6 +133,10 @@ impl Controller {
 impl Survey<'_> {
     /// The risks of a drain, found by a trial placement of the node's replicas. The survey must treat the node as draining.
     fn lost_by_drain(&self, node: NodeId) -> Result<Vec<RefusalReason>, RefusalReason> {
+        let mut held = self.groups.iter().flat_map(|info| &info.replicas);
+        if self.state.is_copy_only(node) && !held.any(|it| it.node == node && it.may_vote()) {
+            return Ok(Vec::new());
+        }
         if self.usable == 0 {
             return Err(RefusalReason::LastUsableNode { node });
         }
@@ -202,7 +207,8 @@ impl Survey<'_> {
             return Err(RefusalReason::OnlyNode { node });
         }
         let has_replica = |info: &&GroupSurvey<'_>| {
-            info.replicas.iter().any(|held| held.node == node) && !info.is_written_off()
+            let mut here = info.replicas.iter().filter(|held| held.node == node);
+            here.any(|held| !self.is_optional(held)) && !info.is_written_off()
         };
         let there: Vec<&GroupSurvey<'_>> = self.groups.iter().filter(has_replica).collect();
         let mut losses = Vec::new();

@@ -34,7 +34,8 @@ impl Plan<'_, '_> {
             let can_take = |site: &usize| {
                 let (count, bytes) = with(incoming[*site], info.bytes());
                 count <= survey.settings.moves_per_node
-                    && self.layout.has_space(*site, bytes)
+                    && survey.nodes[*site].is_alive()
+                    && self.layout.spare_bytes(*site) >= bytes
                     && info.replicas.iter().all(|held| held.site != *site)
             };
             if let Some(site) = survey.copy_sites(info.goal).find(can_take) {

@@ -61,6 +61,6 @@ fn is_forming(state: &MasterState) -> bool {
             false => settings.replicas,
         };
         let voters = group.replicas.values().filter(|it| it.role == Role::Voter);
-        voters.count() < target_voter_count(goal, state.nodes.len())
+        voters.count() < target_voter_count(goal, state.voting_nodes().count())
     })
 }

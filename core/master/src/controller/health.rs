@@ -80,13 +80,41 @@ impl Controller {
 }
 
 impl Survey<'_> {
+    fn has_several_nodes(&self) -> bool {
+        self.state.voting_nodes().nth(1).is_some()
+    }
+
+    /// The copy-only nodes that some group still relies on.
+    fn copy_only_voters(&self) -> SortedSet<NodeId> {
+        let groups = self.groups.iter().filter(|info| !info.is_written_off());
+        let held = groups.flat_map(|info| &info.replicas);
+        held.filter(|it| self.nodes[it.site].is_copy_only && it.may_vote())
+            .map(|it| it.node)
+            .collect()
+    }
+
+    /// The nodes whose absence degrades the cluster.
+    fn missed_nodes(&self, copy_only_voters: &SortedSet<NodeId>) -> Vec<HealthReason> {
+        let missed = self.nodes.iter().filter(|info| {
+            let is_past = info.liveness == Liveness::Dead && info.placed == 0;
+            let is_needed = !info.is_copy_only || copy_only_voters.contains(&info.id);
+            !info.is_alive() && !is_past && is_needed
+        });
+        let reasons = missed.filter_map(|info| {
+            let (node, address) = (info.id, self.state.nodes.get(&info.id)?.address.clone());
+            Some(HealthReason::NodeUnreachable { node, address })
+        });
+        reasons.collect()
+    }
+
     /// Names each node that holds the only voter of some group, unless it is the only node.
     fn single_voter_disks(&self) -> Vec<HealthReason> {
         let mut counts: SortedMap<NodeId, usize> = SortedMap::new();
+        let has_several_nodes = self.has_several_nodes();
         for info in self
             .groups
             .iter()
-            .filter(|info| self.state.nodes.len() > 1 && !info.is_sole)
+            .filter(|info| has_several_nodes && !info.is_sole)
         {
             let mut voters = info.replicas.iter().filter(|held| match info.leader {
                 Some(leader) => held.votes() && leader.voter_count() == 1,
@@ -236,13 +264,13 @@ impl Survey<'_> {
             };
             let should = info.target_voters.max(least);
             tally.under_replicated += usize::from(live - unhealthy < should);
-            tally.single_vote += usize::from(all == 1 && should > 1 && self.state.nodes.len() > 1);
+            tally.single_vote += usize::from(all == 1 && should > 1 && self.has_several_nodes());
         }
         tally
     }
 
     pub(super) fn health(&self) -> (Health, Vec<HealthReason>) {
-        let (state, volumes) = (self.state, VolumeHealth::new(self));
+        let volumes = VolumeHealth::new(self);
         let Tally {
             mut under_replicated,
             unavailable,
@@ -270,7 +298,7 @@ impl Survey<'_> {
         if zone_bound > 0 {
             reasons.push(HealthReason::VotersShareZone { count: zone_bound });
         }
-        if under_replicated > 0 && state.nodes.len() == 1 {
+        if under_replicated > 0 && !self.has_several_nodes() {
             reasons.push(HealthReason::SingleNode);
         } else if under_replicated > 0 {
             reasons.push(HealthReason::UnderReplicated {
@@ -294,23 +322,22 @@ impl Survey<'_> {
             let (node, successor) = (*node, *successor);
             reasons.push(HealthReason::NodeReplaced { node, successor });
         }
-        let mut all_reachable = true;
-        for info in &self.nodes {
-            let is_past = info.liveness == Liveness::Dead && info.placed == 0;
-            let node = state.nodes.get(&info.id);
-            let Some(node) = node.filter(|_| info.liveness != Liveness::Alive && !is_past) else {
-                continue;
-            };
-            let (node, address) = (info.id, node.address.clone());
-            reasons.push(HealthReason::NodeUnreachable { node, address });
-            all_reachable = false;
+        let copy_only_voters = self.copy_only_voters();
+        let missed = self.missed_nodes(&copy_only_voters);
+        let (all_reachable, misplaced) = (missed.is_empty(), copy_only_voters.len());
+        reasons.extend(missed);
+        if misplaced > 0 {
+            let nodes = abridged(copy_only_voters.into_iter().collect());
+            reasons.push(HealthReason::CopyOnlyVoters { nodes });
         }
         let verdict = if unavailable > 0 {
             reasons.extend((!all_reachable).then_some(HealthReason::RecoveryHint));
             Verdict::Unavailable
         } else if stalled > 0 {
             Verdict::Unavailable
-        } else if under_replicated + crowded + zone_bound > 0 || !all_reachable || !volumes.is_ok()
+        } else if under_replicated + crowded + zone_bound + misplaced > 0
+            || !all_reachable
+            || !volumes.is_ok()
         {
             Verdict::Degraded
         } else {

@@ -255,7 +255,7 @@ impl Plan<'_, '_> {
                 false => held.stays && (!has_all_voters || spare > 0),
             };
             if is_kept {
-                spare = spare.saturating_sub(1);
+                spare = spare.saturating_sub(usize::from(!self.survey.is_optional(held)));
             } else if held.member.is_some() {
                 self.direct(leader.node, Directive::RemoveLearner { group, replica });
             } else {
@@ -278,7 +278,9 @@ impl Plan<'_, '_> {
     fn add_learners(&mut self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> bool {
         let mut grows = false;
         for held in &info.replicas {
-            if !held.stays || !held.is_alive() || held.votes() {
+            let node = &self.survey.nodes[held.site];
+            let is_wanted = held.stays || held.is_copy && node.is_copy_only && node.takes_copies;
+            if !is_wanted || !held.is_alive() || held.votes() {
                 continue;
             }
             // Creating it destroys the suspect replica on its node, so that must not be needed for the quorum.

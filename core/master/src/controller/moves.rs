@@ -55,7 +55,7 @@ impl GroupSurvey<'_> {
         if let Some(moving) = self.moving {
             return (moving.why, self.find(moving.from));
         }
-        let gone = self.replicas.iter().filter(|held| !held.stays);
+        let gone = (self.replicas.iter()).filter(|held| !held.stays && !held.is_copy);
         match gone.min_by_key(|held| held.liveness != Liveness::Dead) {
             Some(held) if held.liveness == Liveness::Dead => (Why::Repair, Some(held)),
             _ if self.has_unplaced_member() => (Why::Repair, None),

@@ -11,6 +11,7 @@
 )]
 
 mod admin;
+mod copy_only;
 mod domains;
 mod elastic;
 mod home_nodes;

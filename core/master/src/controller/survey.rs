@@ -92,10 +92,13 @@ impl TierSurvey {
 pub(super) struct NodeSurvey<'a> {
     pub(super) id: NodeId,
     pub(super) liveness: Liveness,
-    /// Neither dead nor draining.
+    /// Neither dead, draining nor copy-only.
     pub(super) is_usable: bool,
-    /// Neither removed nor draining: only an admin command changes this, never a failure.
+    /// Neither removed, draining nor copy-only: only an operator changes this, never a failure.
     pub(super) is_enrolled: bool,
+    /// Neither removed nor draining, so it gets the copies for `--replicas all`.
+    pub(super) takes_copies: bool,
+    pub(super) is_copy_only: bool,
     pub(super) is_often_away: bool,
     pub(super) is_ssd: bool,
     pub(super) domain: Domain,
@@ -155,7 +158,7 @@ pub(super) struct ReplicaSurvey<'a> {
     pub(super) stays: bool,
     /// Its node lacks the tag that its pool requires. It serves until it has been replaced.
     pub(super) lacks_tag: bool,
-    /// It is a learner for `--replicas all`, and its group needs no further voter. Nothing waits for it.
+    /// It is a learner for `--replicas all`, and its group needs no further voter or its node is copy-only. Nothing waits for it.
     pub(super) is_copy: bool,
 }
 
@@ -166,6 +169,11 @@ impl ReplicaSurvey<'_> {
 
     pub(super) fn votes(&self) -> bool {
         self.member.is_some_and(|member| member.role == Role::Voter)
+    }
+
+    /// As [`Self::votes`], but by the replicated state if no leader reports it.
+    pub(super) fn may_vote(&self) -> bool {
+        self.member.map_or(self.role, |member| member.role) == Role::Voter
     }
 
     /// Whether it exists on a live node.
@@ -293,11 +301,15 @@ impl<'a> Survey<'a> {
             let known = state.nodes.get(id);
             let liveness = known.map_or(Liveness::Dead, |_| controller.liveness(now, *id));
             let is_draining = known.is_some_and(|node| node.draining) || without == Some(*id);
+            let (takes_copies, is_copy_only) =
+                (known.is_some() && !is_draining, state.is_copy_only(*id));
             NodeSurvey {
                 id: *id,
                 liveness,
-                is_usable: liveness != Liveness::Dead && !is_draining,
-                is_enrolled: known.is_some() && !is_draining,
+                is_usable: liveness != Liveness::Dead && !is_draining && !is_copy_only,
+                is_enrolled: takes_copies && !is_copy_only,
+                takes_copies,
+                is_copy_only,
                 is_often_away: state.is_often_away(*id),
                 is_ssd: state.has_tag(*id, Some(SSD)),
                 domain: domains.of(*id),
@@ -400,11 +412,15 @@ impl<'a> Survey<'a> {
         }
         let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
         let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
-        let target_voters = self.target_voters(goal, voters);
-        if goal.is_everywhere
-            && held.iter().filter(|it| it.votes() && it.stays).count() >= target_voters
-        {
-            held.iter_mut().for_each(|it| it.is_copy = !it.votes());
+        let is_copy_only = |it: &ReplicaSurvey<'_>| self.nodes[it.site].is_copy_only;
+        let handing_over = (held.iter())
+            .filter(|it| it.may_vote() && is_copy_only(it) && self.nodes[it.site].takes_copies);
+        let target_voters = self.target_voters(goal, voters, handing_over.count());
+        if goal.is_everywhere {
+            let staying = held.iter().filter(|it| it.votes() && it.stays).count();
+            for it in &mut held {
+                it.is_copy = !it.votes() && (staying >= target_voters || is_copy_only(it));
+            }
         }
         // Its policy may ask for more, but it lacks the tagged nodes, or was lost before it could grow.
         let cannot_grow = target_voters == 1 && goal.tier > 0 || leader.is_none() && voters == 1;
@@ -429,14 +445,15 @@ impl<'a> Survey<'a> {
 
     /// P2: a group grows with the live, usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
     /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write. So growth must not count
-    /// on an unreachable node, or it would use up the node that is to replace it.
-    fn target_voters(&self, goal: Goal, current: usize) -> usize {
+    /// on an unreachable node, or it would use up the node that is to replace it. The `handing_over` voters on
+    /// copy-only nodes wait for a replacement too.
+    fn target_voters(&self, goal: Goal, current: usize, handing_over: usize) -> usize {
         let tier = &self.tiers[goal.tier];
         // A node that loses its tag is no reason to shrink either.
         let enrolled = if planted!("untagged_voter_dropped") {
             tier.usable
         } else {
-            self.enrolled
+            self.enrolled + handing_over
         };
         let kept = match planted!("dead_voter_dropped") {
             true => 1,
@@ -528,7 +545,7 @@ impl<'a> Survey<'a> {
         let master = &self.groups[0].replicas;
         let has_vote = |site: usize| {
             let mut held = master.iter().filter(|it| it.site == site);
-            held.any(|it| it.member.map_or(it.role, |it| it.role) == Role::Voter)
+            held.any(ReplicaSurvey::may_vote)
         };
         let enrolled = (0..self.nodes.len()).filter(|site| self.nodes[*site].is_enrolled);
         (self.enrolled == 2).then(|| enrolled.min_by_key(|site| !has_vote(*site)))?
@@ -543,12 +560,17 @@ impl<'a> Survey<'a> {
     pub(super) fn copy_sites(&self, goal: Goal) -> impl Iterator<Item = usize> {
         let nodes = self.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| {
-            node.is_enrolled && !self.controller.replaced.contains_key(&node.id)
+            node.takes_copies && !self.controller.replaced.contains_key(&node.id)
         });
         let covered = members.take(if goal.is_everywhere { ALL_NODES_MAX } else { 0 });
         covered
             .map(|(site, _)| site)
             .filter(move |site| self.is_in_tier(goal, *site))
+    }
+
+    /// Whether a replica is a learner on a copy-only node. Its group never relies on it.
+    pub(super) fn is_optional(&self, held: &ReplicaSurvey<'_>) -> bool {
+        self.nodes[held.site].is_copy_only && !held.may_vote()
     }
 
     /// See [`has_only_initial_regions`].

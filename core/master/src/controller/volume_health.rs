@@ -81,11 +81,14 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
             let serving = info
                 .replicas
                 .iter()
-                .filter(|held| info.is_sole && held.fault != Some(ReplicaFault::Missing));
+                .filter(|held| info.is_sole && held.fault != Some(ReplicaFault::Missing))
+                .filter(|held| !survey.is_optional(held));
             depends_on.extend(serving.map(|held| held.node));
             all.extend(nodes);
         }
         let behind = SortedSet::from_iter(behind.iter().map(|site| survey.nodes[*site].id));
+        let mut missed = behind.clone();
+        missed.retain(|node| !survey.state.is_copy_only(*node));
         if problems.contains_key(&Problem::Unavailable) {
             // Removed volumes are named too, because purging them restores health.
             let affected = self.problems.entry(Problem::Unavailable).or_default();
@@ -104,9 +107,10 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                     .compact_collect();
             }
             volume.depends_on.extend(&depends_on);
-            let copies = (!behind.is_empty() && wants_all(survey.state, id))
-                .then_some((&Problem::CopiesBehind, &behind));
-            volume.behind.extend(copies.iter().flat_map(|it| it.1));
+            let has_copies = wants_all(survey.state, id);
+            let copies =
+                (has_copies && !missed.is_empty()).then_some((&Problem::CopiesBehind, &missed));
+            volume.behind.extend(behind.iter().filter(|_| has_copies));
             for (problem, nodes) in problems.iter().chain(copies) {
                 volume.health = volume.health.max(match *problem <= Problem::Unavailable {
                     true => Verdict::Unavailable,
@@ -167,8 +171,8 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 Problem::CopiesBehind => HealthReason::CopiesBehind { volumes, nodes },
             });
         }
-        let is_capped =
-            |id: &&VolumeId| survey.enrolled > ALL_NODES_MAX && wants_all(survey.state, **id);
+        let members = survey.nodes.iter().filter(|it| it.takes_copies).count();
+        let is_capped = |id: &&VolumeId| members > ALL_NODES_MAX && wants_all(survey.state, **id);
         let capped = Vec::from_iter(self.volumes.keys().filter(is_capped).map(name));
         if !capped.is_empty() {
             let (volumes, count) = (abridged(capped), ALL_NODES_MAX);

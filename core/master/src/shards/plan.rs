@@ -22,6 +22,11 @@ const CANDIDATES_MAX: usize = 64;
 /// Every member, and whether it sends heartbeats.
 pub type Holders = BTreeMap<NodeId, (Holder, bool)>;
 
+/// Whether a node is a member that is neither draining nor copy-only.
+pub(super) fn takes_shards(state: &MasterState, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|it| !it.draining) && !state.is_copy_only(node)
+}
+
 /// The members as the controller sees them now.
 #[must_use]
 pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Holders {
@@ -37,7 +42,7 @@ pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Ho
         name if name.is_empty() && shared.contains(&first) => format!("machine of {first}"),
         name => name.clone(),
     };
-    for (id, node) in &state.nodes {
+    for id in state.nodes.keys() {
         let (liveness, vitals) = (controller.liveness(now, *id), controller.vitals().get(id));
         let is_full =
             vitals.is_none_or(|it| it.log_stalled || it.free_bytes() < it.headroom_bytes());
@@ -50,7 +55,7 @@ pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Ho
             zone: zone_name(domains.of(*id).zone),
             state: match liveness {
                 Liveness::Dead => HolderState::Gone,
-                _ if node.draining => HolderState::Draining,
+                _ if !takes_shards(state, *id) => HolderState::Draining,
                 Liveness::Silent => HolderState::Unreachable,
                 Liveness::Alive if is_full => HolderState::Full,
                 Liveness::Alive => HolderState::Up,

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use polyfs_collections::CompactCollect as _;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::master_rpc::Joiner;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
     ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, Tags, VOTERS_MAX, check_tag,
@@ -35,9 +36,18 @@ impl MasterState {
         tag.is_none_or(|tag| self.tags.get(&node).is_some_and(|it| it.contains(tag)))
     }
 
+    /// Whether a member is to hold only the non-voting copies for `--replicas all`.
+    #[must_use]
+    pub fn is_copy_only(&self, node: NodeId) -> bool {
+        self.copy_only.contains(&node)
+            && self.nodes.contains_key(&node)
+            && !planted!("copy_only_node_votes")
+    }
+
     /// The members that may vote and hold any data.
     pub fn voting_nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> + Clone {
-        self.nodes.iter().map(|(id, node)| (*id, node))
+        let nodes = self.nodes.iter().map(|(id, node)| (*id, node));
+        nodes.filter(|(id, _)| !self.is_copy_only(*id))
     }
 
     /// Those of them that are not draining and have the tag, if one is required.
@@ -56,12 +66,15 @@ impl MasterState {
         let tag = policy.disks.as_deref();
         tag.map_or(Ok(()), check_tag)?;
         let all = self.enrolled_nodes(None).count().max(1);
+        let members = self.nodes.values().filter(|it| !it.draining).count();
         let needed = match policy.replicas {
             Replicas::Count(count) if count > VOTERS_MAX || count.is_multiple_of(2) => {
                 return Err(PolicyError::InvalidCount(count));
             }
             Replicas::Count(count) => usize::from(count),
-            Replicas::All if all > ALL_NODES_MAX => return Err(PolicyError::TooManyNodes(all)),
+            Replicas::All if members > ALL_NODES_MAX => {
+                return Err(PolicyError::TooManyNodes(members));
+            }
             Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
         };
         let found = self.enrolled_nodes(tag).count();
@@ -142,6 +155,10 @@ impl MasterState {
             return Reply::ComeBackEmpty;
         }
         let id = *id;
+        // A repeated request of the same start may arrive after the one that made the node copy-only.
+        if new.boot > node.boot {
+            self.copy_only.remove(&id);
+        }
         let has_moved = node.address != new.address;
         *node = Node {
             draining: node.draining,
@@ -151,6 +168,23 @@ impl MasterState {
             self.header.map_version += 1;
         }
         Reply::Joined(id)
+    }
+
+    /// One entry admits and marks the node, so that no pass of the controller takes it for an ordinary one.
+    pub(super) fn join_copy_only(&mut self, joiner: Joiner) -> Reply {
+        let reply = self.join(Node {
+            store: joiner.store,
+            boot: joiner.boot,
+            process: joiner.process,
+            address: joiner.address,
+            zone: joiner.zone,
+            capacity: joiner.capacity,
+            draining: false,
+        });
+        if let Reply::Joined(id) = reply {
+            self.copy_only.insert(id);
+        }
+        reply
     }
 
     pub(super) fn set_dead(&mut self, node: NodeId, dead: bool) -> Reply {
@@ -198,9 +232,9 @@ impl MasterState {
     }
 
     pub(super) fn drain(&mut self, node: NodeId, others_min: u8) -> Reply {
-        let others = self.nodes.iter();
+        let others = self.voting_nodes();
         let others =
-            others.filter(|(id, other)| **id != node && !other.draining && !self.dead.contains(id));
+            others.filter(|(id, other)| *id != node && !other.draining && !self.dead.contains(id));
         if others.count() < usize::from(others_min) {
             return Reply::InUse;
         }
@@ -222,6 +256,7 @@ impl MasterState {
         self.dead.remove(&id);
         self.absences.remove(&id);
         self.tags.remove(&id);
+        self.copy_only.remove(&id);
         self.header.map_version += 1;
         self.record_admin_event(&Action::NodeRemoved {
             node: id,

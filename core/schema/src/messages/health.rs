@@ -102,6 +102,8 @@ messages! {
             "some data of {volumes} is on nodes without the tag {tag}: it moves as nodes with that tag have free space";
         CopiesBehind { volumes: List<Name>, nodes: List<NodeId> } = "copies_behind",
             "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
+        CopyOnlyVoters { nodes: List<NodeId> } = "copy_only_voters",
+            "the copy-only nodes {nodes} keep their votes until other nodes take them: if this lasts, add a node, restart them without --copy-only, or accept fewer voters with `polyfs node drain NODE --force`";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
         DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",

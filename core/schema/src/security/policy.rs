@@ -62,6 +62,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::TypedStatus
             | MasterRequest::MountHealth(MountHealthRequest::List)
             | MasterRequest::Join(_)
+            | MasterRequest::JoinCopyOnly(_)
             | MasterRequest::Operator(_) => Permission::Denied,
         },
         Call::Shard(request) => request

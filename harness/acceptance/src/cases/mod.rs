@@ -296,6 +296,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
     &policies::OBSTACLES,
+    &policies::COPY_ONLY,
     &policies::CHURN,
     &backups::FAULTS,
     &backups::RECOVERY,

@@ -19,6 +19,13 @@ pub(super) const OBSTACLES: TestCase = TestCase {
     ..backups::TREE
 };
 
+pub(super) const COPY_ONLY: TestCase = TestCase {
+    id: "policy-copy-only",
+    title: "a copy-only node holds only copies, and its absence degrades nothing",
+    run: |context| script(context, "policies.py", &["copy-only"]),
+    ..backups::TREE
+};
+
 pub(super) const CHURN: TestCase = TestCase {
     id: "policy-churn",
     title: "creating and deleting 1,000 local volumes leaves no region behind",

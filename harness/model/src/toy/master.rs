@@ -94,6 +94,7 @@ impl Master {
             | MasterRequest::TypedStatus
             | MasterRequest::MountHealth(_)
             | MasterRequest::Join(_)
+            | MasterRequest::JoinCopyOnly(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }
             | MasterRequest::SetPatient { .. }

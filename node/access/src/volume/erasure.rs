@@ -71,9 +71,12 @@ pub async fn check_cluster<R: Runtime>(access: &Access<R>) -> Result<(), Erasure
     if status.level.current < Level::ERASURE {
         return Err(ErasureError::Unsupported);
     }
+    let copy_only = crate::placement::copy_only_nodes(access, status.level.current).await;
+    let copy_only = copy_only.ok_or(VolumeError::Unavailable)?;
     let usable = status
         .nodes
         .iter()
+        .filter(|it| !copy_only.contains(&it.id))
         .filter(|it| !matches!(it.state, NodeState::Dead | NodeState::Draining));
     match usable.count() {
         count @ ..NODES_MIN => Err(ErasureError::TooFewNodes(count)),

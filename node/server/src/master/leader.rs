@@ -325,12 +325,9 @@ impl<R: Runtime> MasterLeader<R> {
     /// Whether a mount's buffered writes may not fit.
     pub(super) fn is_low_on_space(&self, session: SessionId) -> Option<bool> {
         let state = self.state()?;
-        let (replicas, volume) = (
-            state.chosen().replicas,
-            state.sessions.get(&session).map(|it| it.volume),
-        );
+        let volume = state.sessions.get(&session).map(|it| it.volume);
         self.with_term(|term_state, now| {
-            term_state.is_low_on_space(now, replicas)
+            term_state.is_low_on_space(now, &state)
                 || volume.is_some_and(|id| {
                     term_state
                         .controller

@@ -222,7 +222,13 @@ impl<R: Runtime> Master<R> {
                 let reply = mount_health::respond(&self.leader, token, &mount.address, request);
                 reply.await.map(MasterReply::MountHealth)
             }
-            MasterRequest::Join(joiner) => self.join(joiner).await,
+            MasterRequest::Join(joiner) => self.join(join_entry(joiner)).await,
+            MasterRequest::JoinCopyOnly(_)
+                if self.leader.state()?.level < Level::COPY_ONLY_NODES =>
+            {
+                None
+            }
+            MasterRequest::JoinCopyOnly(joiner) => self.join(Entry::JoinCopyOnly(joiner)).await,
             MasterRequest::Operator(request) => {
                 self.operate(request).await.map(MasterReply::Operator)
             }
@@ -344,6 +350,10 @@ impl<R: Runtime> Master<R> {
             Request::Placement => self.leader.with_term(|term_state, now| {
                 Answer::Placement(term_state.controller.placement(now.mono, &state))
             }),
+            Request::CopyOnlyNodes => {
+                let nodes = state.nodes.keys().filter(|id| state.is_copy_only(**id));
+                Some(Answer::CopyOnlyNodes(nodes.copied().collect()))
+            }
             Request::PolicyWarnings(policy) => self.leader.with_term(|term_state, _| {
                 let warnings = term_state.controller.policy_warnings(&state, &policy);
                 Answer::TypedOutcome(Ok(warnings.iter().map(RefusalReason::to_coded).collect()))
@@ -356,23 +366,7 @@ impl<R: Runtime> Master<R> {
     }
 
     /// Admits a store, or records its restart (P1). Idempotent.
-    async fn join(&self, joiner: Joiner) -> Option<MasterReply> {
-        let Joiner {
-            store,
-            boot,
-            process,
-            address,
-            zone,
-            capacity,
-        } = joiner;
-        let entry = Entry::Join {
-            store,
-            boot,
-            process,
-            address,
-            zone,
-            capacity,
-        };
+    async fn join(&self, entry: Entry) -> Option<MasterReply> {
         match self.leader.propose_dated(&[entry]).await? {
             Applied::Removed => Some(MasterReply::Removed),
             Applied::Joined(node) => Some(MasterReply::Joined(node)),
@@ -510,6 +504,17 @@ impl<R: Runtime> Master<R> {
             self.end(session).await;
         }
         Some(())
+    }
+}
+
+fn join_entry(joiner: Joiner) -> Entry {
+    Entry::Join {
+        store: joiner.store,
+        boot: joiner.boot,
+        process: joiner.process,
+        address: joiner.address,
+        zone: joiner.zone,
+        capacity: joiner.capacity,
     }
 }
 

@@ -53,39 +53,29 @@ impl TermState {
         }
     }
 
-    pub(super) fn is_low_on_space(&mut self, now: Now, replicas: usize) -> bool {
+    pub(super) fn is_low_on_space(&mut self, now: Now, state: &MasterState) -> bool {
         if let Some((at, is_low)) = self.space_check
             && now.mono.since(at) < POLL_INTERVAL
             && self.controller.vitals().len() > SPACE_CHECK_NODES_MAX
         {
             return is_low;
         }
-        let is_low = is_low_on_space(self.live_vitals(now), replicas);
+        let vitals = self.controller.tier_vitals(now.mono, state, None);
+        let is_low = is_low_on_space(vitals.map(|it| it.1), state.chosen().replicas);
         self.space_check = Some((now.mono, is_low));
         is_low
-    }
-
-    /// The vitals of all live nodes.
-    fn live_vitals(&self, now: Now) -> impl Iterator<Item = &Vitals> {
-        let alive =
-            move |node: &NodeId| self.controller.liveness(now.mono, *node) == Liveness::Alive;
-        let live_vitals = self
-            .controller
-            .vitals()
-            .iter()
-            .filter(move |(node, _)| alive(node));
-        live_vitals.map(|(_, vitals)| vitals)
     }
 
     /// The space for file data: what the live nodes hold, divided by the number of replicas, and what still fits.
     pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
         let (mut total, mut used, mut inodes) = (0, 0, 0);
-        for vitals in self.live_vitals(now) {
+        for (_, vitals) in self.controller.tier_vitals(now.mono, state, None) {
             inodes += vitals.inodes;
             total += vitals.capacity_bytes;
             used += vitals.used_bytes.min(vitals.capacity_bytes);
         }
-        let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
+        let copies =
+            u64::try_from(state.chosen().replicas.min(state.voting_nodes().count())).ok()?;
         // A sealed block counts with its length, whatever its shards take. New data is replicated.
         let (sealed, stored) = self.shards.bytes(state);
         let bytes_free = self.controller.writable_bytes(now.mono, state);
