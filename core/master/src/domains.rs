@@ -143,9 +143,9 @@ fn count(machines: &Machines) -> usize {
     firsts.count()
 }
 
-fn machines_by_host(nodes: &[Location<'_>]) -> Machines {
+fn machines_by_host<'a>(nodes: &[Location<'a>]) -> Machines {
     let (mut hosts, mut others) = (SortedMap::new(), SortedMap::new());
-    let machine = |it: &Location<'_>| {
+    let machine = |it: &Location<'a>| {
         let host = host_of(it.address);
         let (first, identity) = *hosts.entry(host).or_insert((it.node, it.identity));
         match it.identity.zip(identity).is_some_and(|(a, b)| a != b) {
@@ -241,10 +241,10 @@ mod tests {
 
     /// Each node as its address, its zone and its boot ID.
     fn domains(nodes: &[(&'static str, &'static str, u128)]) -> Domains {
-        let location = |((address, zone, boot_id), id): (&(_, _, u128), u64)| Location {
+        let location = |((address, zone, boot_id), id): (&(&'static str, &'static str, u128), u64)| Location {
             node: NodeId(id),
-            address: *address,
-            zone: *zone,
+            address,
+            zone,
             identity: None,
             boot_id: Some(*boot_id),
         };
