@@ -93,7 +93,7 @@ impl CommandOutcome {
     #[must_use]
     pub fn to_answer(&self, request: &Request) -> Answer {
         let coded = |all: &[RefusalReason]| all.iter().map(RefusalReason::to_coded).collect();
-        let is_typed = matches!(request, Request::TypedOrder(_));
+        let is_typed = matches!(request, Request::TypedOrder(_) | Request::PolicyWarnings(_));
         match self {
             Self::Done(warnings) if is_typed => Answer::TypedOutcome(Ok(coded(warnings))),
             Self::Refused(refusal) if is_typed => Answer::TypedOutcome(Err(coded(&refusal.0))),

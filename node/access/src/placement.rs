@@ -9,6 +9,7 @@ use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::placement::PlacementStatus;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::status::Verdict;
+use polyfs_schema::typed_reasons::CommandOutcome;
 
 use crate::Access;
 
@@ -48,10 +49,11 @@ pub async fn policy_warnings<R: Runtime>(
         return None;
     }
     let request = MasterRequest::Operator(Request::PolicyWarnings(policy.clone()));
-    match access.ask_master(request).await? {
-        MasterReply::Operator(Answer::TypedOutcome(Ok(warnings))) => {
-            Some(warnings.iter().map(RefusalReason::from_coded).collect())
-        }
+    let MasterReply::Operator(answer) = access.ask_master(request).await? else {
+        return None;
+    };
+    match CommandOutcome::from_answer(&answer)? {
+        CommandOutcome::Done(warnings) => Some(warnings),
         _ => None,
     }
 }

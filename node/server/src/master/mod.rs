@@ -44,10 +44,10 @@ use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
-use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
+use polyfs_schema::typed_reasons::CommandOutcome;
 use polyfs_schema::volume::VolumeRequest;
 use polyfs_schema::writer::WriterRefusal;
 
@@ -354,9 +354,9 @@ impl<R: Runtime> Master<R> {
                 let nodes = state.nodes.keys().filter(|id| state.is_copy_only(**id));
                 Some(Answer::CopyOnlyNodes(nodes.copied().collect()))
             }
-            Request::PolicyWarnings(policy) => self.leader.with_term(|term_state, _| {
-                let warnings = term_state.controller.policy_warnings(&state, &policy);
-                Answer::TypedOutcome(Ok(warnings.iter().map(RefusalReason::to_coded).collect()))
+            Request::PolicyWarnings(ref policy) => self.leader.with_term(|term_state, _| {
+                let warnings = term_state.controller.policy_warnings(&state, policy);
+                CommandOutcome::Done(warnings).to_answer(&request)
             }),
             Request::Order(ref order) | Request::TypedOrder(ref order) => {
                 let outcome = self.controller.admin_command(order).await?;
