@@ -241,13 +241,14 @@ mod tests {
 
     /// Each node as its address, its zone and its boot ID.
     fn domains(nodes: &[(&'static str, &'static str, u128)]) -> Domains {
-        let location = |((address, zone, boot_id), id): (&(&'static str, &'static str, u128), u64)| Location {
-            node: NodeId(id),
-            address,
-            zone,
-            identity: None,
-            boot_id: Some(*boot_id),
-        };
+        let location =
+            |((address, zone, boot_id), id): (&(&'static str, &'static str, u128), u64)| Location {
+                node: NodeId(id),
+                address,
+                zone,
+                identity: None,
+                boot_id: Some(*boot_id),
+            };
         Domains::new(&Vec::from_iter(nodes.iter().zip(1..).map(location)))
     }
 

@@ -20,7 +20,7 @@ use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_replication::history::CommittedHistory;
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
-use polyfs_schema::master_rpc::{Joiner, MasterRequest};
+use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::planted;
 use polyfs_schema::request::Request;
 use polyfs_schema::security::{Principal, PublicKey};

@@ -120,7 +120,7 @@ fn a_broken_link_is_an_outage_only_if_every_mount_has_it() {
 #[test]
 fn a_volume_with_one_replica_only_degrades_the_cluster() {
     let mut it = Fixture::new();
-    let policy = Policy::new(Replicas::Count(1), None, false);
+    let policy = polyfs_schema::pool::Policy::new(Replicas::Count(1), None, false);
     let (_, region) = it.world.create("fragile", policy);
     it.send(None, report(1, |it| it.region = region));
     assert_eq!(it.judged(), [], "another volume has no data there");
