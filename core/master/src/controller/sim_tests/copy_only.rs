@@ -10,6 +10,7 @@ use polyfs_schema::volume::VolumeChange;
 
 use super::super::health::Verdict;
 use super::super::*;
+use super::elastic::REGION_SIZE;
 use super::shared_groups::voter_nodes;
 use super::stable;
 use super::world::World;
@@ -130,7 +131,8 @@ fn an_absent_laptop_degrades_nothing_and_delays_no_split() {
             (Verdict::Ok, [NodeId(4)].into())
         );
     }
-    world.content(pool.0).bytes = 100 << 20;
+    world.set("region_size", REGION_SIZE);
+    world.content(pool.0).bytes = 2 * REGION_SIZE;
     world.run(100);
     assert!(placement(&mut world).regions > 1);
     world.down.clear();

@@ -13,6 +13,7 @@ use std::vec;
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Place;
+use polyfs_schema::pool::Replicas;
 use polyfs_seeds::Sweep;
 
 use super::super::*;
@@ -231,6 +232,7 @@ impl World {
                 .collect()
         };
         let alive = with(&[Liveness::Alive]).into_iter();
+        let alive = alive.filter(|node| self.state.has_tag(*node, self.disks(*group)));
         let zones: BTreeSet<String> = alive.map(|node| self.zone(node)).collect();
         let usable = with(&[Liveness::Alive, Liveness::Silent]);
         let leaving = instead_of.map(|from| self.state.groups[group].replicas[&from].node);
@@ -240,7 +242,8 @@ impl World {
             .iter()
             .any(|other| self.zone(*other) == self.zone(*node));
         let goal = self.state.chosen().replicas.max(self.goal(*group));
-        if *group != GroupId::MASTER && zones.len() >= goal && is_crowded {
+        let has_copies = (self.policies(*group).iter()).any(|it| it.replicas == Replicas::All);
+        if *group != GroupId::MASTER && zones.len() >= goal && is_crowded && !has_copies {
             self.broken = Some(format!(
                 "{group} is given a second replica in the zone of {node}"
             ));

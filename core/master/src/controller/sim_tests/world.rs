@@ -292,8 +292,7 @@ impl World {
 
     /// The most voters up to `wanted` that can be apart.
     fn separable(&self, wanted: usize) -> usize {
-        let enrolled = self.state.nodes.iter().filter(|(_, node)| !node.draining);
-        let nodes = self.locations(enrolled.map(|(id, _)| *id));
+        let nodes = self.locations(self.state.enrolled_nodes(None));
         let mut counts = [7, 5].into_iter();
         let most = counts.find(|it| *it <= wanted && can_separate(&nodes, *it));
         most.unwrap_or(wanted.min(3))
