@@ -147,9 +147,9 @@ impl Placement {
         }
     }
 
-    /// The row of one volume, if it has a pool.
+    /// The row of one volume, if it reads from a pool.
     pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
-        id.pool()?;
+        id.follows_a_pool().then_some(())?;
         Self(placement::status(access, Level::POOLS).await, None).row(id)
     }
 

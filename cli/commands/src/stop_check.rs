@@ -67,6 +67,7 @@ fn may_explain(reason: &HealthReason, obstacle: &RefusalReason) -> bool {
             | HealthReason::SealingOverridden { .. }
             | HealthReason::SoleReplicaUnavailable { .. }
             | HealthReason::WrongDisks { .. }
+            | HealthReason::BorrowedData { .. }
             | HealthReason::CopiesBehind { .. }
             | HealthReason::TooManyNodes { .. }
     );

@@ -29,6 +29,7 @@ mod mounts;
 mod moves;
 mod policy_checks;
 mod quorums;
+mod shared_pools;
 mod shortages;
 #[cfg(test)]
 mod sim_tests;

@@ -53,9 +53,9 @@ pub struct TagReport {
 pub struct VolumePlacement {
     /// The volume's name.
     pub name: String,
-    /// The health of the pools that it reads from.
+    /// The health of the data regions that it reads from, and whether they meet its policy.
     pub health: Verdict,
-    /// The number of regions in its own pool.
+    /// The number of those regions, including those that hold borrowed data.
     pub regions: usize,
     /// The nodes with replicas of those regions, voting or not.
     pub nodes: BTreeSet<NodeId>,

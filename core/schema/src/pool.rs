@@ -140,13 +140,23 @@ pub enum PolicyError {
         /// The number of voters.
         needed: usize,
     },
-    /// The data that another volume borrows would move into fewer zones. Level 10.
+    /// Another volume that reads the same data would lose redundancy. Level 10.
     #[error(
-        "these disks are in too few zones or machines for volume {volume}, which shares data with this one: give it the same --disks first, or replace it with `polyfs volume copy {volume}`"
+        "volume {volume} shares data with this one, and would have fewer copies or survive fewer failures on these disks: give it the same policy first, remove it, or replace it with `polyfs volume copy {volume}`"
     )]
     WeakensClone {
         /// That volume's name.
         volume: String,
+    },
+    /// The data that the volume borrows cannot get its replicas on another volume's disks. Level 10.
+    #[error(
+        "these replicas need more nodes than have the tag {tag}, where volume {volume} keeps the data that it shares with this one: change the disks of {volume} first, or use `polyfs volume copy`"
+    )]
+    SharedDisks {
+        /// The volume whose disks that data follows.
+        volume: String,
+        /// The tag of its policy.
+        tag: String,
     },
 }
 

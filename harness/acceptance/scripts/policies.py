@@ -125,7 +125,11 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     scratch = cluster.mount("scratch")
     scratch.put("own", DATA)
     run("volume set scratch --disks bulk")
-    await_nodes("scratch", [hdd])
+    # The data that it borrows stays on the disks of db.
+    holders = [*tagged("ssd"), hdd]
+    await_nodes("scratch", holders)
+    assert volume("show scratch")["placement"]["health"] == "degraded"
+    assert "borrowed_data" in status()["codes"]
     assert scratch.get("file") == db.get("file")
     cluster.unmount("scratch")
     assert "scratch" in run(f"node ok-to-stop {hdd} --json", 1)
@@ -136,7 +140,7 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.unmount("scratch")
     run(f"node undrain {hdd}")
     run("volume set scratch --disks bulk")
-    await_nodes("scratch", [hdd])
+    await_nodes("scratch", holders)
     assert "all is well" in run("fsck")
     passed("a clone moves between disks; ok-to-stop, drain and fsck")
 

@@ -71,7 +71,8 @@ pub struct Outage {
 
 /// The volume's outage, if the master reports one.
 pub async fn outage<R: Runtime>(access: &Access<R>, volume: VolumeId) -> Option<Outage> {
-    volume.pool()?;
+    // A clone without a pool may borrow from an older volume's.
+    volume.follows_a_pool().then_some(())?;
     let found = status(access, Level::POOLS)
         .await?
         .volumes

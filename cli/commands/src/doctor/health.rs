@@ -242,6 +242,10 @@ fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {
             "Wait for the region leaders. If the count does not fall, add a node with free space.",
             "polyfs status --watch",
         ),
+        HealthReason::BorrowedData { .. } => (
+            "Copy the volume, change its policy, or remove it if it is no longer needed.",
+            "polyfs volume copy --help",
+        ),
         SealingPaused { .. } => {
             return Remedy::AddNode("Start the unreachable nodes, free some space, or add nodes.");
         }

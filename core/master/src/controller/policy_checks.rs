@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
-use polyfs_schema::ids::{NodeId, VolumeId};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Name, RefusalReason};
 use polyfs_schema::planted;
@@ -11,17 +11,18 @@ use polyfs_schema::pool::{Policy, PolicyError, PoolPhase, Replicas};
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{CloneEntry, VolumeChange, VolumeEntry, VolumeRequest};
 
-use super::Controller;
 use super::survey::Survey;
+use super::{Controller, shared_pools};
 use crate::domains::{Domains, Topology};
+use crate::entry::Entry;
 use crate::state::MasterState;
 
 impl Controller {
     /// Checks a policy that a request gives. An inherited one is exempt, so that a snapshot can always be restored.
     ///
     /// # Errors
-    /// If its replicas would share a machine or depend on a zone where those of other volumes do not, or if it would move
-    /// the data of other volumes into fewer zones.
+    /// If its replicas would share a machine or depend on a zone where those of other volumes do not, or if it conflicts
+    /// with the policy of a volume that reads the same data.
     pub fn check_domains(
         &self,
         state: &MasterState,
@@ -29,22 +30,25 @@ impl Controller {
     ) -> Result<(), PolicyError> {
         use VolumeRequest::{Clone, Propose};
         let is_new = |name: &str| state.catalog.named(name).is_none();
-        let (policy, changed) = if state.level < Level::POLICY_DOMAINS {
+        let (policy, borrower) = if state.level < Level::POLICY_DOMAINS {
             return Ok(());
         } else if let Propose(VolumeEntry::CreateWithPolicy { name, policy, .. }) = request
             && is_new(name)
         {
             (policy, None)
-        } else if let Clone(CloneEntry::CreateWithPolicy(new, policy)) = request
+        } else if let Clone(entry @ CloneEntry::CreateWithPolicy(new, policy)) = request
             && is_new(&new.name)
         {
-            (policy, None)
-        } else if let Propose(VolumeEntry::Change { id, change, .. }) = request
+            (
+                policy,
+                Some((new.origin.volume, Entry::Clone(entry.clone()))),
+            )
+        } else if let Propose(entry @ VolumeEntry::Change { id, change, .. }) = request
             && let VolumeChange::SetPolicy(new) = change
             && let Some(old) = state.catalog.policy(*id)
             && (old.replicas, &old.disks) != (new.replicas, &new.disks)
         {
-            (new, Some((*id, old)))
+            (new, Some((*id, Entry::Volume(entry.clone()))))
         } else {
             return Ok(());
         };
@@ -52,21 +56,16 @@ impl Controller {
         let tier = topology(state, &domains, policy.disks.as_deref());
         let is_as_default =
             needed <= state.chosen().replicas && !topology(state, &domains, None).separates(needed);
-        if !tier.separates(needed) && !is_as_default {
+        if !tier.separates(needed) && !is_as_default && !planted!("replicas_ignore_domains") {
             let found = tier.machines;
             return Err(match found < needed {
                 true => PolicyError::TooFewMachines { needed, found },
                 false => PolicyError::UnevenZones { needed },
             });
         }
-        if let Some((id, old)) = changed
-            && tier.is_narrower_than(&topology(state, &domains, old.disks.as_deref()))
-            && let Some(volume) = dependent_reader(state, id, policy)
-        {
-            let volume = volume.into();
-            return Err(PolicyError::WeakensClone { volume });
-        }
-        Ok(())
+        borrower.map_or(Ok(()), |(source, entry)| {
+            shared_pools::check(state, &domains, (source, policy), entry)
+        })
     }
 
     /// The redundancy that a volume gives up with this policy.
@@ -138,29 +137,4 @@ impl Controller {
 
 fn topology(state: &MasterState, domains: &Domains, tag: Option<&str>) -> Topology {
     Topology::new(state.enrolled_nodes(tag).map(|it| domains.of(it)))
-}
-
-/// A replicated volume that has not asked for the disks of `policy`, but reads from a pool that follows those of `volume`.
-fn dependent_reader<'a>(
-    state: &'a MasterState,
-    volume: VolumeId,
-    policy: &Policy,
-) -> Option<&'a str> {
-    let follows = |pool: &VolumeId| {
-        state
-            .pool_policy(*pool)
-            .is_some_and(|it| it.volume == volume)
-    };
-    let is_affected = |id: &VolumeId| {
-        let own = state.catalog.policy(*id);
-        *id != volume
-            && own.is_none_or(|it| it.disks != policy.disks && it.replicas != Replicas::Count(1))
-    };
-    let pools = state.data_sources(volume).into_iter().filter(follows);
-    let readers = pools.flat_map(|pool| state.data_readers(pool));
-    let mut records = readers
-        .filter(is_affected)
-        .filter_map(|id| state.catalog.get(id));
-    let live = records.find(|it| it.phase.is_live());
-    live.map(|it| it.name.as_str())
 }

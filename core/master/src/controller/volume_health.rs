@@ -1,14 +1,19 @@
 //! Attributes the health of regions to the volumes that read from them, and finds the policies that are not met.
+//!
+//! Each volume is judged by its own policy, over all the regions that it reads from: its own, and those that it borrows from.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::messages::{HealthReason, List, Name};
 use polyfs_schema::placement::{ALL_NODES_MAX, PlacementStatus, VolumePlacement};
 use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
+use polyfs_schema::request::Space;
+use polyfs_schema::snapshot::Holder;
 use polyfs_schema::status::Verdict;
 
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_voter_count};
@@ -21,11 +26,20 @@ use crate::state::MasterState;
 enum Problem {
     SoleReplicaUnavailable,
     Unavailable,
-    TooFewNodes { tier: usize, needed: usize },
-    TooFewDomains { needed: usize },
+    TooFewNodes {
+        tier: usize,
+        needed: usize,
+    },
+    TooFewDomains {
+        needed: usize,
+    },
     UnderReplicated,
-    WrongDisks { tier: usize },
+    WrongDisks {
+        tier: usize,
+    },
     CopiesBehind,
+    /// The regions follow another volume's policy or none, and will not come to meet this volume's.
+    Borrowed,
 }
 
 /// The volumes and nodes that have each problem.
@@ -34,88 +48,151 @@ pub(super) struct VolumeHealth<'s, 'a> {
     problems: SortedMap<Problem, (SortedSet<VolumeId>, SortedSet<NodeId>)>,
     /// The volumes that read from a pool.
     volumes: BTreeMap<VolumeId, VolumePlacement>,
+    /// Some borrowed data has fewer replicas than its reader's policy asks for.
+    lacks_replicas: bool,
+    /// The nodes without a current copy of the metadata, if it has copies.
+    metadata_behind: SortedSet<usize>,
+}
+
+/// The state of a pool, or of the shared data regions.
+struct Source {
+    goal: Goal,
+    /// Its regions and their nodes. `behind` covers all nodes, whatever their tags.
+    placement: VolumePlacement,
+    problems: SortedMap<Problem, SortedSet<NodeId>>,
 }
 
 impl<'s, 'a> VolumeHealth<'s, 'a> {
     pub(super) fn new(survey: &'s Survey<'a>) -> Self {
-        let (problems, volumes) = Default::default();
+        let (problems, volumes, lacks_replicas, metadata_behind) = Default::default();
         let mut health = Self {
             survey,
             problems,
             volumes,
+            lacks_replicas,
+            metadata_behind,
         };
-        let (mut pools, mut metadata_behind) = (SortedMap::<_, Vec<_>>::new(), SortedSet::new());
+        let (mut pools, mut shared) = (SortedMap::<_, Vec<_>>::new(), Vec::new());
         for info in &survey.groups {
-            match info.goal.pool {
-                Some(pool) => pools.entry(pool).or_default().push(info),
-                None => metadata_behind.extend(copies_behind(survey, info)),
+            match (info.goal.pool, info.group.region) {
+                (Some(pool), _) => pools.entry(pool).or_default().push(info),
+                (None, Some((Space::Data, _))) => shared.push(info),
+                (None, _) => {
+                    let behind = copies_behind(survey, info, info.goal);
+                    health.metadata_behind.extend(behind);
+                }
             }
         }
         for (pool, regions) in pools {
-            health.add_pool(pool, &regions, &metadata_behind);
+            let source = health.source(&regions, regions[0].goal.is_everywhere);
+            if source.problems.contains_key(&Problem::Unavailable) {
+                // Removed volumes are named too, because purging them restores health.
+                let affected = health.problems.entry(Problem::Unavailable).or_default();
+                affected.0.extend(survey.state.data_readers(pool));
+            }
+            for (id, name) in live_readers(survey.state, pool) {
+                let volume = health.volumes.entry(id);
+                volume.or_insert_with(|| VolumePlacement::new(name.into()));
+                if id == pool || !planted!("borrowed_data_unreported") {
+                    health.add_source(id, &source);
+                }
+            }
+        }
+        let readers = health.readers_of_shared_regions();
+        if !readers.is_empty() && !shared.is_empty() {
+            let needs_copies = readers.iter().any(|id| wants_all(survey.state, *id));
+            let source = health.source(&shared, needs_copies);
+            for id in readers {
+                health.add_source(id, &source);
+            }
         }
         health
     }
 
-    fn add_pool(
-        &mut self,
-        pool: VolumeId,
-        regions: &[&GroupSurvey<'_>],
-        metadata_behind: &SortedSet<usize>,
-    ) {
+    /// Those that read from a pool too.
+    fn readers_of_shared_regions(&self) -> SortedSet<VolumeId> {
+        let snapshots = self.survey.state.snapshots.snapshots();
+        let shared = snapshots.filter(|it| it.id.volume.pool().is_none());
+        let borrowers = shared.flat_map(|it| &it.holders).filter_map(|it| match it {
+            Holder::Volume(id) => self.volumes.contains_key(id).then_some(id),
+            Holder::Session(_) => None,
+        });
+        let owners = self.volumes.keys().filter(|id| id.pool().is_none());
+        borrowers.chain(owners).copied().collect()
+    }
+
+    fn source(&self, regions: &[&GroupSurvey<'_>], needs_copies: bool) -> Source {
         let (survey, goal) = (self.survey, regions[0].goal);
         let mut problems = SortedMap::<Problem, SortedSet<NodeId>>::new();
-        let mut behind = SortedSet::from_iter(
-            survey
-                .copy_sites(goal)
-                .filter(|it| metadata_behind.contains(it)),
-        );
-        let (mut all, mut depends_on) = (BTreeSet::new(), BTreeSet::new());
+        let mut placement = VolumePlacement::new(String::new());
+        let mut behind = self.metadata_behind.clone();
+        let on_all_nodes = Goal {
+            is_everywhere: needs_copies,
+            tier: 0,
+            ..goal
+        };
         for info in regions {
             let nodes = info.replicas.iter().map(|held| held.node);
             for problem in problems_of(survey, info) {
                 problems.entry(problem).or_default().extend(nodes.clone());
             }
-            behind.extend(copies_behind(survey, info));
+            behind.extend(copies_behind(survey, info, on_all_nodes));
             // The vote may pass to any replica, but a lost one depends on nothing.
             let serving = info
                 .replicas
                 .iter()
                 .filter(|held| info.is_sole && held.fault != Some(ReplicaFault::Missing))
                 .filter(|held| !survey.is_optional(held));
-            depends_on.extend(serving.map(|held| held.node));
-            all.extend(nodes);
+            placement.depends_on.extend(serving.map(|held| held.node));
+            placement.nodes.extend(nodes);
+            placement.leaders.extend(info.leader.map(|it| it.node));
         }
-        let behind = SortedSet::from_iter(behind.iter().map(|site| survey.nodes[*site].id));
-        let mut missed = behind.clone();
-        missed.retain(|node| !survey.state.is_copy_only(*node));
-        if problems.contains_key(&Problem::Unavailable) {
-            // Removed volumes are named too, because purging them restores health.
-            let affected = self.problems.entry(Problem::Unavailable).or_default();
-            affected.0.extend(survey.state.data_readers(pool));
+        placement.regions = regions.len();
+        let behind = behind.iter().map(|site| survey.nodes[*site].id);
+        placement.behind.extend(behind);
+        Source {
+            goal,
+            placement,
+            problems,
         }
-        for (id, name) in live_readers(survey.state, pool) {
-            let volume = self
-                .volumes
-                .entry(id)
-                .or_insert_with(|| VolumePlacement::new(name.into()));
-            if id == pool {
-                (volume.regions, volume.nodes) = (regions.len(), all.clone());
-                volume.leaders = regions
-                    .iter()
-                    .filter_map(|it| Some(it.leader?.node))
-                    .compact_collect();
-            }
-            volume.depends_on.extend(&depends_on);
-            let has_copies = wants_all(survey.state, id);
-            let copies =
-                (has_copies && !missed.is_empty()).then_some((&Problem::CopiesBehind, &missed));
-            volume.behind.extend(behind.iter().filter(|_| has_copies));
-            for (problem, nodes) in problems.iter().chain(copies) {
-                volume.health = volume.health.max(match *problem <= Problem::Unavailable {
-                    true => Verdict::Unavailable,
-                    false => Verdict::Degraded,
-                });
+    }
+
+    /// Adds a source to the placement and the problems of a volume that reads from it.
+    fn add_source(&mut self, id: VolumeId, source: &Source) {
+        let (state, goal, placed) = (self.survey.state, source.goal, &source.placement);
+        let policy = state.catalog.policy(id).cloned().unwrap_or_default();
+        let suits = |node: &NodeId| state.has_tag(*node, policy.disks.as_deref());
+        let source_tag = self.survey.goals.tags[goal.tier].as_deref();
+        let has_own_disks = source_tag == policy.disks.as_deref();
+
+        let behind = placed.behind.iter().copied().filter(suits);
+        let behind = behind.filter(|_| policy.replicas == Replicas::All);
+        let gets_copy = |node: &NodeId| goal.is_everywhere && state.has_tag(*node, source_tag);
+        let missed = behind.clone().filter(|node| !state.is_copy_only(*node));
+        let catching_up = SortedSet::from_iter(missed.filter(gets_copy));
+        let lacks_replicas = behind.clone().any(|node| !gets_copy(&node))
+            || matches!(policy.replicas, Replicas::Count(count) if usize::from(count) > goal.voters);
+        let is_unmet = lacks_replicas || !has_own_disks && !placed.nodes.iter().all(suits);
+        self.lacks_replicas |= lacks_replicas;
+
+        let volume = self.volumes.get_mut(&id).expect("a reader of a pool");
+        volume.regions += placed.regions;
+        volume.nodes.extend(&placed.nodes);
+        volume.leaders.extend(&placed.leaders);
+        volume.depends_on.extend(&placed.depends_on);
+        volume.behind.extend(behind);
+        let no_nodes = SortedSet::new();
+        let problems = (source.problems.iter())
+            .filter(|(it, _)| has_own_disks || !matches!(it, Problem::WrongDisks { .. }))
+            .chain((!catching_up.is_empty()).then_some((&Problem::CopiesBehind, &catching_up)))
+            .chain(is_unmet.then_some((&Problem::Borrowed, &no_nodes)));
+        for (problem, nodes) in problems {
+            volume.health = volume.health.max(match *problem <= Problem::Unavailable {
+                true => Verdict::Unavailable,
+                false => Verdict::Degraded,
+            });
+            // A fault of the shared regions concerns all volumes, and has a reason of its own.
+            if goal.pool.is_some() || *problem == Problem::Borrowed {
                 let affected = self.problems.entry(*problem).or_default();
                 affected.0.insert(id);
                 affected.1.extend(nodes);
@@ -123,8 +200,9 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
         }
     }
 
+    /// Borrowed data on other disks degrades only its reader: it has all its replicas, and there is no repair to wait for.
     pub(super) fn is_ok(&self) -> bool {
-        self.problems.is_empty()
+        !self.lacks_replicas && self.problems.keys().all(|it| *it == Problem::Borrowed)
     }
 
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
@@ -169,6 +247,7 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                     tag: tag(tier),
                 },
                 Problem::CopiesBehind => HealthReason::CopiesBehind { volumes, nodes },
+                Problem::Borrowed => HealthReason::BorrowedData { volumes },
             });
         }
         let members = survey.nodes.iter().filter(|it| it.takes_copies).count();
@@ -244,8 +323,8 @@ pub(super) fn nodes_needed(survey: &Survey<'_>, goal: Goal) -> Option<usize> {
     (survey.tiers[goal.tier].usable < needed).then_some(needed)
 }
 
-/// The nodes that should have a current replica of a group, and are not known to.
-fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<usize> {
+/// The nodes that need a current replica of a group to meet `goal`, and are not known to have one.
+fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>, goal: Goal) -> Vec<usize> {
     let is_current = |held: &ReplicaSurvey<'_>| {
         held.serves()
             && !held.is_blocked
@@ -259,7 +338,7 @@ fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<usize> {
             .any(|held| held.site == site && is_current(held))
     };
     survey
-        .copy_sites(info.goal)
+        .copy_sites(goal)
         .filter(|site| !has_copy(*site))
         .collect()
 }

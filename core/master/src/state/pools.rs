@@ -37,7 +37,7 @@ pub struct PoolPolicy {
     pub disks: Option<String>,
     /// Whether it follows the writer of `volume`.
     pub is_local: bool,
-    /// The volume that decides `disks` and `is_local`: the owner, or its newest clone once the owner is removed.
+    /// The volume that decides `disks` and `is_local`: the owner or its latest restore, or the oldest clone once those are removed.
     pub volume: VolumeId,
 }
 
@@ -123,12 +123,7 @@ fn effective_policy(state: &MasterState, owner: VolumeId, default: usize) -> Poo
     if readers.is_empty() || planted!("pool_ignores_its_clones") {
         readers = BTreeSet::from([owner]);
     }
-    let is_live = |id| state.catalog.get(id).is_some_and(|it| it.phase.is_live());
-    let volume = readers
-        .iter()
-        .copied()
-        .max_by_key(|id| (is_live(*id), *id == owner))
-        .unwrap_or(owner);
+    let volume = deciding_reader(state, owner, &readers).unwrap_or(owner);
     let Policy {
         disks, is_local, ..
     } = state.catalog.policy(volume).cloned().unwrap_or_default();
@@ -146,6 +141,30 @@ fn effective_policy(state: &MasterState, owner: VolumeId, default: usize) -> Poo
         is_local,
         volume,
     }
+}
+
+/// The live reader whose disks and locality a pool follows. A new clone never takes that role from another volume, but a
+/// restore takes it from the volume that it replaces.
+fn deciding_reader(
+    state: &MasterState,
+    owner: VolumeId,
+    readers: &BTreeSet<VolumeId>,
+) -> Option<VolumeId> {
+    let phase = |id| state.catalog.get(id).map(|it| it.phase);
+    let is_live = |id: &VolumeId| phase(*id).is_some_and(Phase::is_live);
+    let live = || readers.iter().copied().filter(is_live);
+    let original = |id| {
+        let restores = state.catalog.clones().get(&id).and_then(|it| it.restores);
+        restores
+            .filter(|_| !planted!("restored_policy_ignored"))
+            .unwrap_or(id)
+    };
+    let latest_restore = |volume| {
+        live()
+            .filter(|id| original(*id) == original(volume))
+            .max_by_key(|id| phase(*id) == Some(Phase::Ready))
+    };
+    latest_restore(owner).or_else(|| latest_restore(live().next()?))
 }
 
 fn replicas_of(state: &MasterState, volume: VolumeId) -> Replicas {

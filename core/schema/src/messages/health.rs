@@ -104,6 +104,8 @@ messages! {
             "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
         CopyOnlyVoters { nodes: List<NodeId> } = "copy_only_voters",
             "the copy-only nodes {nodes} keep their votes until other nodes take them: if this lasts, add a node, restart them without --copy-only, or accept fewer voters with `polyfs node drain NODE --force`";
+        BorrowedData { volumes: List<Name> } = "borrowed_data",
+            "some data of {volumes} is shared with other volumes, and stays on their disks: to store all of a volume under its own policy, copy it with `polyfs volume copy`";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
         DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",

@@ -16,7 +16,7 @@ use polyfs_runtime_sim::{SimRuntime, World};
 use polyfs_schema::ids::{NodeId, Renewal, SessionId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Place;
-use polyfs_schema::pool::Policy;
+use polyfs_schema::pool::{Policy, PolicyError};
 use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
@@ -169,10 +169,15 @@ impl Admin {
             .await
     }
 
+    /// The volume keeps its policy if the new one conflicts with another volume's.
     pub(super) async fn set_policy(&self, name: &str, policy: Policy) {
         tracing::info!("giving {name} {policy:?}");
         let set = |access, (name, policy): (String, Policy)| async move {
-            volume::policy::set(&access, &volume::find(&access, &name).await?, policy).await
+            let found = volume::find(&access, &name).await?;
+            match volume::policy::set(&access, &found, policy).await {
+                Err(error) if is_conflicting_policy(&error) => Ok(found),
+                result => result,
+            }
         };
         self.retry("volume set", (name.to_owned(), policy), set)
             .await;
@@ -344,6 +349,10 @@ impl Admin {
             let origin = (&source, snapshot.as_deref());
             match clones::create_with(&access, origin, &name, &overrides, &|_| ()).await {
                 Err(CloneError::Exists(_)) => Ok(volume::find(&access, &name).await?),
+                Err(CloneError::Volume(error)) if is_conflicting_policy(&error) => {
+                    let inherited = Overrides::default();
+                    clones::create_with(&access, origin, &name, &inherited, &|_| ()).await
+                }
                 result => result,
             }
         };
@@ -400,4 +409,12 @@ impl Admin {
         };
         self.retry("fsck", (), audit).await
     }
+}
+
+/// Whether a policy was refused because of another volume that reads the same data.
+const fn is_conflicting_policy(error: &VolumeError) -> bool {
+    matches!(
+        error,
+        VolumeError::Policy(PolicyError::SharedDisks { .. } | PolicyError::WeakensClone { .. })
+    )
 }

@@ -231,15 +231,9 @@ fn demand(state: &MasterState, volumes: impl IntoIterator<Item = VolumeId>) -> (
     (voters, is_everywhere)
 }
 
-/// Whether a pool is confined to tagged nodes by its volume, or by the newest clone once that is removed.
+/// Whether a pool is confined to tagged nodes. The truth checker tests which of its readers decides that.
 fn needs_tag(state: &MasterState, pool: VolumeId) -> bool {
-    let mut live = state.data_readers(pool);
-    live.retain(|id| state.catalog.get(*id).is_some_and(|it| it.phase.is_live()));
-    let decider = live.get(&pool).or(live.last()).unwrap_or(&pool);
-    state
-        .catalog
-        .policy(*decider)
-        .is_some_and(|it| it.disks.is_some())
+    state.pool_policy(pool).is_some_and(|it| it.disks.is_some())
 }
 
 /// Whether sealed blocks would keep the promises of the volumes that read this volume's chunks.
