@@ -110,6 +110,9 @@ impl Goals {
         // One volume's demand must not make the groups of other volumes depend on a machine or a zone.
         let topologies = Vec::from_iter(tags.iter().map(|tag| topology(tag.as_deref())));
         for goal in pools.values_mut().chain([&mut master, &mut metadata]) {
+            if planted!("replicas_ignore_domains") && goal.pool.is_none() {
+                goal.voters_min = goal.voters_min.max(demand);
+            }
             goal.voters = goal.voters_in(&topologies[goal.tier]);
         }
         Self {

@@ -148,8 +148,9 @@ impl Plan<'_, '_> {
         let domain = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].domain;
         let mut chosen: Vec<&ReplicaSurvey<'_>> = Vec::new();
         let zone = self.survey.indispensable_zone(info);
-        let sole_site =
-            (self.survey.sole_voter_site()).filter(|_| target_voters == 1 && info.goal.voters > 1);
+        let sole_site = (self.survey.sole_voter_site()).filter(|_| {
+            target_voters == 1 && info.goal.voters > 1 && !planted!("sole_voters_scattered")
+        });
         while chosen.len() < target_voters {
             let best = fit.iter().enumerate().min_by_key(|(_, held)| {
                 let (follows, unhealthy) = (held.replica != leader.replica, !is_healthy(held));

@@ -22,6 +22,7 @@ mod mount_problems;
 mod policies;
 mod shared_groups;
 mod space;
+mod truth;
 mod voters;
 mod world;
 

@@ -33,7 +33,7 @@ fn cluster(seed: u64, nodes: u64, ssds: u64) -> World {
 }
 
 impl World {
-    fn tag(&mut self, node: u64, tag: &str) {
+    pub(super) fn tag(&mut self, node: u64, tag: &str) {
         let (node, boot, tags) = (NodeId(node), BootNumber(1), [tag.into()].into());
         assert_eq!(
             self.state
@@ -50,7 +50,6 @@ impl World {
 
     /// Creates a volume with its first region.
     pub(super) fn create(&mut self, name: &str, policy: Policy) -> (VolumeId, GroupId) {
-        let nodes = self.first_nodes(&policy).expect("enough nodes");
         let (name, quota, root, settings) = (
             name.into(),
             Quota::default(),
@@ -65,10 +64,18 @@ impl World {
             policy,
         }));
         let volume = self.state.header.last_volume;
+        let group = self.start_pool(volume);
+        self.change(volume, VolumeChange::Activate);
+        (volume, group)
+    }
+
+    /// Creates the first region of a volume's pool.
+    pub(super) fn start_pool(&mut self, volume: VolumeId) -> GroupId {
+        let policy = self.state.catalog.policy(volume).expect("a pool").clone();
+        let nodes = self.first_nodes(&policy).expect("enough nodes");
         self.commit(Entry::Pool(volume, PoolEntry::Reserve(nodes)));
         let id = self.state.header.last_group;
         self.commit(Entry::Pool(volume, PoolEntry::Activate(id)));
-        self.change(volume, VolumeChange::Activate);
         let placed = &self.state.groups[&id];
         self.created.extend(
             placed
@@ -92,7 +99,7 @@ impl World {
                 content,
             },
         );
-        (volume, id)
+        id
     }
 
     pub(super) fn change(&mut self, id: VolumeId, change: VolumeChange) {
@@ -115,11 +122,10 @@ impl World {
 
     /// The tag that a group requires.
     pub(super) fn disks(&self, group: GroupId) -> Option<&str> {
-        self.state
-            .catalog
-            .policy(self.pool(group)?)?
-            .disks
-            .as_deref()
+        let decider = self.state.pool_policy(self.pool(group)?)?.volume;
+        let record = self.state.catalog.get(decider);
+        record.filter(|it| it.phase.is_live())?;
+        self.state.catalog.policy(decider)?.disks.as_deref()
     }
 
     fn voter_nodes(&self, group: GroupId) -> BTreeSet<u64> {

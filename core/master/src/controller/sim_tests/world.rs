@@ -271,13 +271,17 @@ impl World {
                 Some((Space::Data, _))
             )
         };
-        let pools = self
-            .state
-            .catalog
-            .pools
-            .iter()
-            .filter(|(id, _)| !is_data() || self.pool(group) == Some(**id));
-        pools.map(|(_, pool)| &pool.policy).collect()
+        let catalog = &self.state.catalog;
+        let volumes = match (is_data(), self.pool(group)) {
+            (true, Some(pool)) => self.state.data_readers(pool),
+            (true, None) => BTreeSet::new(),
+            (false, _) => {
+                let pools = catalog.pools.keys();
+                pools.flat_map(|id| self.state.data_readers(*id)).collect()
+            }
+        };
+        let policies = volumes.into_iter().filter_map(|id| catalog.policy(id));
+        policies.collect()
     }
 
     fn setting(&self, group: GroupId) -> usize {
