@@ -36,14 +36,49 @@ pub fn checked(output: Output) -> Result<Vec<u8>> {
         return Ok(output.stdout);
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    match text.lines().find_map(error_message) {
+    match first_error(&text) {
         Some(message) => bail!("{message}"),
         None => bail!("polyfs failed ({}): {}", output.status, text.trim()),
     }
+}
+
+/// The first error in `stderr` as one line, including the indented lines that list possible values or missing flags.
+pub(crate) fn first_error(stderr: &str) -> Option<String> {
+    let mut lines = stderr.lines();
+    let first = lines.find_map(error_message)?;
+    let details = lines.take_while(|line| line.starts_with(' '));
+    Some(details.fold(first.to_owned(), |text, line| text + " " + line.trim()))
 }
 
 /// The message in a line of standard error, unless the line is a log event or usage help.
 pub fn error_message(line: &str) -> Option<&str> {
     let mut prefixes = ["polyfs: ", "error: "].into_iter();
     prefixes.find_map(|prefix| line.strip_prefix(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_its_possible_values_and_drops_logs_and_usage() {
+        let message = |stderr: &str| {
+            let output = Output {
+                status: ExitStatus::from_raw(2 << 8),
+                stdout: Vec::new(),
+                stderr: stderr.into(),
+            };
+            checked(output).unwrap_err().to_string()
+        };
+        assert_eq!(
+            message(
+                "error: invalid value 'web' for '--for <USE>'\n  [possible values: database]\n\nFor more information, try '--help'.\n"
+            ),
+            "invalid value 'web' for '--for <USE>' [possible values: database]"
+        );
+        assert_eq!(message("WARN a\npolyfs: refused\nWARN b\n"), "refused");
+    }
 }

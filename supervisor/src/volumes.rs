@@ -181,13 +181,10 @@ pub(crate) async fn run<T: DeserializeOwned>(
         return Err(failure);
     }
     if output.status.code() == Some(USAGE_EXIT_CODE) {
-        // The first paragraph has the possible values too.
         let text = String::from_utf8_lossy(&output.stderr);
-        let lines = text.lines().take_while(|line| !line.is_empty());
-        let lines = lines.map(|line| command::error_message(line).unwrap_or(line).trim());
         return Err(Failure {
             cause: Cause::Usage,
-            why: Vec::from_iter(lines).join(" "),
+            why: command::first_error(&text).unwrap_or_else(|| text.trim().into()),
         });
     }
     let stdout = command::checked(output).map_err(unavailable)?;
