@@ -129,7 +129,7 @@ impl Remedy {
             ),
             Self::StartWaypoint => (
                 "Correct --waypoint, or start the waypoint and open its port in the firewall.",
-                "polyfs waypoint --listen ADDR",
+                "polyfs waypoint --listen ADDR --state FILE",
             ),
             Self::StopRestoredNode => (
                 "Stop the restored node on its machine.",
