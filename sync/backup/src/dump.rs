@@ -7,11 +7,12 @@ use polyfs_transfer::{Entry, EntryPath, Error, Kind, Layout, Problems, Resumable
 
 use crate::repository::Repository;
 use crate::restore::Restore;
+use crate::selection::Selection;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Writes the one path that `restore` selects. A file ends with an error at its first damaged byte. An archive continues,
-/// and leaves out the sockets, which are passed to `on_skip`.
+/// and leaves out the sockets, which are passed to `on_skip`. It has no entries for the directories above the path.
 pub fn dump(
     repository: &Repository,
     restore: &Restore,
@@ -19,32 +20,42 @@ pub fn dump(
     problems: &Problems,
     on_skip: fn(&EntryPath),
 ) -> Result<(), crate::Error> {
+    let selection = &restore.selection;
     if restore.has_directory() {
-        let mut sink = Unresumable(tar::writer(Box::new(output), on_skip));
+        let inner = tar::writer(Box::new(output), on_skip);
+        let mut sink = DumpSink { inner, selection };
         return restore.run_tolerant(repository, &mut sink, Duration::MAX, &|_| {}, problems);
     }
     let file = FileWriter(BufWriter::with_capacity(BUFFER_BYTES, output));
-    let mut sink = Unresumable(Box::new(file));
+    let inner = Box::new(file);
+    let mut sink = DumpSink { inner, selection };
     restore.run(repository, &mut sink, Duration::MAX, &|_| {})
 }
 
-struct Unresumable<'a>(Box<dyn Sink + 'a>);
+/// Omits the directories above the path: tar would give their owners and modes to the directories that it unpacks into.
+struct DumpSink<'a> {
+    inner: Box<dyn Sink + 'a>,
+    selection: &'a Selection,
+}
 
-impl Sink for Unresumable<'_> {
+impl Sink for DumpSink<'_> {
     fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
-        self.0.add(entry, data)
+        if self.selection.is_ancestor(entry.path.as_bytes()) {
+            return Ok(());
+        }
+        self.inner.add(entry, data)
     }
 
     fn tolerate(&mut self, problems: &Problems) {
-        self.0.tolerate(problems);
+        self.inner.tolerate(problems);
     }
 
     fn finish(&mut self) -> Result<(), Error> {
-        self.0.finish()
+        self.inner.finish()
     }
 }
 
-impl Resumable for Unresumable<'_> {
+impl Resumable for DumpSink<'_> {
     fn position(&self) -> u64 {
         0
     }
@@ -76,7 +87,6 @@ impl Sink for FileWriter<'_> {
     fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
         let path = entry.path.clone();
         let refusal = match &entry.kind {
-            Kind::Directory => return Ok(()),
             Kind::File(layout) => {
                 return self
                     .write(layout, data)

@@ -33,7 +33,7 @@ type Records<'a> = Stream<'a, Result<(u64, Record)>>;
 /// A backup, or a part of one.
 pub struct Restore {
     manifest: Manifest,
-    selection: Selection,
+    pub(crate) selection: Selection,
     gaps: Gaps,
     stream_id: u64,
     totals: Totals,

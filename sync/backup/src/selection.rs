@@ -77,6 +77,12 @@ impl Selection {
         }
     }
 
+    /// Whether `path` is a directory on the way to a subtree, and not part of one.
+    pub(crate) fn is_ancestor(&self, path: &[u8]) -> bool {
+        let tops = || self.tops.iter().map(EntryPath::as_bytes);
+        tops().any(|top| is_within(top, path)) && !tops().any(|top| is_within(path, top))
+    }
+
     /// A name as it is restored; `None` if it is not.
     fn select(&self, record: Record) -> Option<Record> {
         let mut tops = self.tops.iter().map(EntryPath::as_bytes);
@@ -122,5 +128,27 @@ impl Selection {
             takes_chunks = position > stored;
             (takes_chunks || record.is_directory()).then_some(Ok((position, record)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_directory_above_a_subtree_is_an_ancestor() {
+        let mut selection = Selection::all();
+        assert!(!selection.is_ancestor(b""));
+        selection.tops = vec![EntryPath::parse(b"var/lib/app").unwrap()];
+        let paths = [
+            "",
+            "var",
+            "var/lib",
+            "var/li",
+            "var/lib/app",
+            "var/lib/app/x",
+        ];
+        let found = paths.map(|path| selection.is_ancestor(path.as_bytes()));
+        assert_eq!(found, [true, true, true, false, false, false]);
     }
 }

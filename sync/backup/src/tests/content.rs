@@ -170,6 +170,32 @@ fn a_path_brings_its_parents_and_the_content_of_its_links() {
 }
 
 #[test]
+fn a_dump_has_no_entries_for_the_directories_above_its_path() {
+    let (target, mut source) = (new_target(false), Source::with_files(1));
+    source.volume.write("d/f", 0, b"x");
+    let (id, _) = source.back_up(&target);
+    let repository = open(&target).unwrap();
+    let dump = |path: &str| {
+        let path = EntryPath::parse(path.as_bytes()).unwrap();
+        let restore = Restore::prepare(&repository, Some(&id), None, path).unwrap();
+        let (mut output, problems) = (Vec::new(), polyfs_transfer::Problems::new(|_| {}));
+        crate::dump(&repository, &restore, &mut output, &problems, |_| {}).unwrap();
+        output
+    };
+    let names = |path: &str| {
+        let mut archive = polyfs_transfer::tar::reader(Box::new(io::Cursor::new(dump(path))));
+        let mut sink = Collector::default();
+        archive.send_to(&mut sink).unwrap();
+        Vec::from_iter(sink.entries.into_keys())
+    };
+    let below = source.volume.tree().into_keys();
+    let below = Vec::from_iter(below.filter(|it| it.starts_with("d/")));
+    assert_eq!(names("/d"), [vec!["d".into()], below].concat());
+    assert_eq!(names("/")[0], "", "a whole volume keeps its root");
+    assert_eq!(dump("/d/f"), b"x");
+}
+
+#[test]
 fn a_restore_continues_after_any_entry() {
     let (target, mut source) = (new_target(false), Source::with_files(1));
     source.volume.link("first-name", "d/link");
