@@ -20,6 +20,7 @@ use polyfs_recovery::{self as recovery, Inventory, Loss, Plan, Proposal, Survivo
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime, database_dir, lock_data_dir};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::kv::KvError;
+use polyfs_schema::messages::List;
 
 use crate::prompt::{self, Confirmation};
 use crate::reporter::Reporter;
@@ -27,6 +28,8 @@ use crate::{cluster, stopped_nodes, temp_files};
 
 /// A data directory's share of the progress bar, of which opening it is the first half.
 const READING_STEPS: usize = 200;
+/// The most volumes that a refusal names. The preview lists all.
+const VOLUMES_NAMED_MAX: usize = 5;
 
 pub(crate) fn run(options: &Options, reporter: &Reporter) -> anyhow::Result<()> {
     let Some(plan) = rebuild(options, None, reporter)? else {
@@ -260,17 +263,17 @@ fn new_plan(
     if reporter.is_json() {
         reporter.set("preview", preview::json(survivors, &proposal));
     }
+    cluster::block_on(check_unreachable(&proposal.plan, &proposal.loss))?;
+    reporter.print(&preview::text(survivors, &proposal))?;
     let Proposal {
         plan,
         loss,
         salvageable,
-        outdated,
+        affected_volumes,
         unexamined_blocks,
         destroys_readable,
         ..
     } = proposal;
-    cluster::block_on(check_unreachable(&plan, &loss))?;
-    reporter.print(&preview::text(survivors, &loss, &salvageable, &outdated))?;
     if unexamined_blocks > 0 {
         reporter.print(&format!(
             "{unexamined_blocks} sealed blocks of files or snapshots may have been sealed again, narrower. Only a recovery with the data directories of all survivors on one machine, without --reports, can keep them."
@@ -280,14 +283,21 @@ fn new_plan(
         .groups
         .iter()
         .any(|it| it.space.is_some() && it.source.is_none());
+    let volumes = match affected_volumes.is_empty() {
+        true => String::new(),
+        false => format!(
+            ", which affects {}",
+            List::abridged(Vec::from_iter(affected_volumes), VOLUMES_NAMED_MAX)
+        ),
+    };
     ensure!(
         !empty || options.discard_lost_regions || options.dry_run,
-        "nothing was changed: some regions have no replica on these nodes. Include more survivors, or add --discard-lost-regions to give up their content"
+        "nothing was changed: some regions have no replica on these nodes{volumes}. Include more survivors, or add --discard-lost-regions to give up their content"
     );
     let is_at_risk = !salvageable.is_empty() || unexamined_blocks > 0;
     ensure!(
         !is_at_risk || may_discard_blocks(options, destroys_readable),
-        "nothing was changed: the recovery would delete sealed blocks that may still be readable. With the data directories of all survivors on one machine, run `polyfs salvage` and recover there. Add --discard-salvageable to give up the blocks that remain"
+        "nothing was changed: the recovery would delete sealed blocks that may still be readable. With the data directories of all survivors on one machine, run `polyfs salvage --data DIR --to OUT` and recover there. Add --discard-salvageable to give up the blocks that remain"
     );
     Ok(plan)
 }

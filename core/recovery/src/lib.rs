@@ -12,6 +12,7 @@ extern crate std;
 
 mod clones;
 mod compat;
+mod impact;
 mod master;
 mod plan;
 mod pools;

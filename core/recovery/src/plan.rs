@@ -29,7 +29,7 @@ use super::clones::Pins;
 use super::snapshots::Eras;
 use super::survivors::{Survivor, Survivors};
 use super::tiling::{is_unsplit_pool, tiles_with_pools};
-use super::{Inventory, ReplicaSummary, digest, master, pools, successor, volumes};
+use super::{Inventory, ReplicaSummary, digest, impact, master, pools, successor, volumes};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
 const TERM_GAP: u64 = 1 << 16;
@@ -62,6 +62,10 @@ pub struct Proposal {
     pub unexamined_blocks: usize,
     /// Whether some of the salvageable or unexamined content is known to be readable.
     pub destroys_readable: bool,
+    /// For each region of a pool in `loss`: the labels of the volumes that read from it.
+    pub pool_readers: BTreeMap<GroupId, Vec<String>>,
+    /// The labels of the volumes that use a region without a surviving replica.
+    pub affected_volumes: BTreeSet<String>,
 }
 
 /// A group without a quorum.
@@ -94,7 +98,7 @@ pub enum PlanError {
     Duplicate(NodeId),
     /// A member that an earlier recovery left out.
     #[error(
-        "node {0} was fenced out by an earlier recovery; leave it out, and read its files with `polyfs salvage`"
+        "node {0} was fenced out by an earlier recovery; leave it out, and read its files with `polyfs salvage --data DIR --to OUT`"
     )]
     Fenced(NodeId),
     /// A record cannot be decoded.
@@ -186,6 +190,8 @@ pub fn propose_spilling(
     regions.pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
     Ok(Proposal {
+        pool_readers: impact::pool_readers(&state, &planner.lost),
+        affected_volumes: impact::affected_volumes(&state, &planner.lost),
         plan: Plan {
             cluster: state.header.cluster,
             stores: survivors.iter().map(|it| it.store).compact_collect(),

@@ -444,6 +444,81 @@ fn a_pool_survives_on_a_node_that_missed_the_previous_recovery() {
 }
 
 #[test]
+fn the_volumes_of_a_region_without_a_replica_are_named() {
+    use polyfs_schema::pool::{Policy, PoolPhase, PoolRecord};
+    use polyfs_schema::snapshot::{Holder, SnapshotInfo, SnapshotTable};
+    use polyfs_schema::volume::VolumeRecord;
+
+    let mut only = survivor(1, 1, PLACES, (1, 5));
+    let first = plan(core::slice::from_ref(&only), ROOT).unwrap().0;
+    let mut state = MasterState::from_pieces(first.master).unwrap();
+    let [scratch, clone, _] = ["scratch", "clone", "intact"].map(|name| {
+        let id = state.header.last_volume.next(true).unwrap();
+        let (policy, phase) = (Policy::default(), PoolPhase::Active);
+        state.header.last_volume = id;
+        state.catalog.insert(id, VolumeRecord::plain(name.into()));
+        state.catalog.insert_pool(id, PoolRecord { policy, phase });
+        let volume = polyfs_master::state::Volume {
+            id,
+            root: id.root(),
+        };
+        state.volumes.insert(name.into(), volume);
+        id
+    });
+    let origin = SnapshotInfo {
+        id: VolumeEra {
+            volume: scratch,
+            era: Era(0),
+        },
+        name: "s".into(),
+        created: Default::default(),
+        nonce: 0,
+        is_temporary: false,
+        holders: [Holder::Volume(clone)].into(),
+    };
+    let mut table = SnapshotTable::default();
+    (table.era, table.snapshots) = (Era(1), [(Era(0), origin)].into());
+    state.snapshots.insert(scratch, table);
+    (only.cluster, only.master) = (state.header.cluster, state.pieces().collect());
+    let shared = only.replicas[0].0.clone();
+    let replica = |group, space, places: Option<Places>| {
+        let mut summary = shared.clone();
+        summary.group = GroupId(group);
+        summary.region = places.map(|places| Descriptor {
+            space,
+            places,
+            epoch: Epoch(1),
+        });
+        (summary, Extract::default())
+    };
+    let all = [
+        replica(GroupId::MASTER.0, Space::Meta, None),
+        replica(205, Space::Meta, Some(Places::ALL)),
+        replica(206, Space::Data, Some(Places::ALL)),
+        replica(207, Space::Data, scratch.pool()),
+        replica(208, Space::Data, clone.pool()),
+        replica(209, Space::Data, state.header.last_volume.pool()),
+    ];
+    for (missing, expected) in [
+        (0, &[][..]),
+        (205, &["clone", "default", "intact", "scratch"]),
+        (206, &["default"]),
+        (207, &["clone", "scratch"]),
+        (208, &["clone"]),
+    ] {
+        only.replicas = all.to_vec();
+        only.replicas
+            .retain(|(it, _)| it.region.is_none() || it.group != GroupId(missing));
+        let proposal =
+            propose(core::slice::from_ref(&only), &HeldShards::new(), None, ROOT).unwrap();
+        assert_eq!(Vec::from_iter(&proposal.affected_volumes), expected);
+        let mut readers = Vec::from_iter(proposal.pool_readers.values().map(|it| it.join(" ")));
+        readers.sort();
+        assert_eq!(readers, ["clone", "intact", "scratch clone"]);
+    }
+}
+
+#[test]
 fn a_volume_that_may_be_in_use_loses_its_staged_name() {
     use polyfs_master::entry::Entry;
     use polyfs_master::volume::staged::staged_for;

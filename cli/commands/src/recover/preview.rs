@@ -1,7 +1,7 @@
 //! What `polyfs recover` shows before it asks.
 
 use polyfs_cli_support::format::utc;
-use polyfs_recovery::{Inventory, Loss, LostGroup, Proposal};
+use polyfs_recovery::{Inventory, LostGroup, Proposal};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::request::Space;
 use serde_json::{Value, json};
@@ -22,12 +22,14 @@ pub(super) fn json(survivors: &[Inventory], proposal: &Proposal) -> Value {
             Some(Space::Data) => "data",
         };
         let source = lost.source.as_ref().map(|(node, _)| node.0);
-        json!({ "group": lost.group.0, "kind": kind, "source": source })
+        let volumes = proposal.pool_readers.get(&lost.group);
+        json!({ "group": lost.group.0, "kind": kind, "source": source, "volumes": volumes })
     });
     json!({
         "survivors": survivors.iter().map(|it| it.node.0).collect::<Value>(),
         "fenced": fenced.collect::<Value>(),
         "groups": groups.collect::<Value>(),
+        "affected_volumes": proposal.affected_volumes,
         "lost": paths(&repairs.removed),
         "incomplete": paths(&repairs.incomplete),
         "salvageable": paths(&proposal.salvageable),
@@ -39,13 +41,8 @@ pub(super) fn json(survivors: &[Inventory], proposal: &Proposal) -> Value {
     })
 }
 
-pub(super) fn text(
-    survivors: &[Inventory],
-    loss: &Loss,
-    salvageable: &[Vec<u8>],
-    outdated: &[Vec<u8>],
-) -> String {
-    let mut text = String::new();
+pub(super) fn text(survivors: &[Inventory], proposal: &Proposal) -> String {
+    let (loss, mut text) = (&proposal.loss, String::new());
     let mut section = |title: &str, lines: Vec<String>| {
         if !lines.is_empty() {
             text += &format!("{title}:\n  {}\n\n", lines.join("\n  "));
@@ -69,7 +66,11 @@ pub(super) fn text(
     );
     section(
         "Groups without a quorum",
-        loss.groups.iter().map(group).collect(),
+        loss.groups.iter().map(|it| group(it, proposal)).collect(),
+    );
+    section(
+        "Volumes that use a region without a surviving replica",
+        proposal.affected_volumes.iter().cloned().collect(),
     );
     let repairs = &loss.repairs;
     for (title, paths) in [
@@ -80,11 +81,11 @@ pub(super) fn text(
         ),
         (
             "Paths whose lost content `polyfs salvage` may read, but only before the recovery (needs --discard-salvageable)",
-            salvageable,
+            &proposal.salvageable,
         ),
         (
             "Files that may hold older bytes (they changed near or after the last surviving write)",
-            outdated,
+            &proposal.outdated,
         ),
         (
             "Files and directories that lose their names, and move to",
@@ -111,11 +112,13 @@ pub(super) fn text(
     text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\nRecently written files, and their snapshots, may hold older bytes or zeros.\n"
 }
 
-fn group(lost: &LostGroup) -> String {
-    let kind = match lost.space {
-        None => "master",
-        Some(Space::Meta) => "metadata",
-        Some(Space::Data) => "file content",
+fn group(lost: &LostGroup, proposal: &Proposal) -> String {
+    let readers = proposal.pool_readers.get(&lost.group);
+    let kind = match (lost.space, readers.map(Vec::as_slice)) {
+        (None, _) => "master",
+        (Some(Space::Meta), _) => "metadata",
+        (Some(Space::Data), None | Some([])) => "file content",
+        (Some(Space::Data), Some(volumes)) => &format!("file content of {}", volumes.join(", ")),
     };
     let fate = match &lost.source {
         None if lost.space.is_none() => {
