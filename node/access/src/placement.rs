@@ -1,5 +1,8 @@
 //! Asks the master for the tags of nodes and the placement of volumes.
 
+use std::collections::BTreeMap;
+
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::ids::{NodeId, VolumeId};
@@ -73,9 +76,15 @@ pub struct Outage {
 pub async fn outage<R: Runtime>(access: &Access<R>, volume: VolumeId) -> Option<Outage> {
     // A clone without a pool may borrow from an older volume's.
     volume.follows_a_pool().then_some(())?;
-    let found = status(access, Level::POOLS)
-        .await?
-        .volumes
-        .remove(&volume)?;
-    (found.health == Verdict::Unavailable).then_some(Outage { volume: found.name })
+    outages(access, Level::POOLS).await.remove(&volume)
+}
+
+/// All outages that the master reports. `level` is as for [`status`].
+pub async fn outages<R: Runtime>(access: &Access<R>, level: Level) -> BTreeMap<VolumeId, Outage> {
+    let volumes = status(access, level).await.unwrap_or_default().volumes;
+    volumes
+        .into_iter()
+        .filter(|(_, it)| it.health == Verdict::Unavailable)
+        .map(|(id, it)| (id, Outage { volume: it.name }))
+        .compact_collect()
 }

@@ -198,8 +198,7 @@ impl<'a> Runner<'a> {
             let text = format!("{} had backups, and now has none", self.site.target);
             // Nobody would notice that a schedule fills the disk below a mount point.
             if self.interval.is_some() {
-                let advice =
-                    "check that its disk is mounted, or start again with `polyfs backup create`";
+                let advice = "check that its disk is mounted, or start again with `polyfs backup create VOLUME TARGET`";
                 return Err(failure("not_found", format!("{text}; {advice}")));
             }
             output::notice(&format!("warning: {text}; check that its disk is mounted"));
@@ -296,6 +295,10 @@ impl<'a> Runner<'a> {
         volume: &VolumeInfo,
     ) -> anyhow::Result<(Summary, Progress, String)> {
         let (repository, access) = (self.connect().await?, &self.access.clone());
+        tokio::select! {
+            available = outage::check(access, volume.id) => available?,
+            () = self.signals.wait() => return Err(Interrupted.into()),
+        }
         let prefix = repository.snapshot_prefix(&volume.record.name);
         access.await_level().await;
         let is_incremental = access.links().gate().level() >= Some(Level::INCREMENTAL_BACKUPS);
@@ -307,8 +310,10 @@ impl<'a> Runner<'a> {
         self.release_other_repositories(&snapshots, volume, &prefix, baseline.has_backup())
             .await?;
         let name = snapshots.new_name(&prefix);
+        // A snapshot waits for the volume's writers, which an outage blocks.
+        let take = async { Ok(snapshot::create(access, volume.id, &name).await?) };
         let taken = tokio::select! {
-            taken = snapshot::create(access, volume.id, &name) => taken?,
+            taken = outage::guard(access, volume.id, take) => taken?,
             () = self.signals.wait() => return Err(Interrupted.into()),
         };
         // Failed attempts must not pile up snapshots.

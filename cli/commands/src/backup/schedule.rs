@@ -3,7 +3,7 @@
 //! The target holds all progress, so a restart neither repeats nor skips a backup. Between backups, the target
 //! is left alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use polyfs_access::volume::{self, staging};
@@ -21,6 +21,7 @@ use serde_json::json;
 use super::create::{Runner, clip, parse_excludes, tracked};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
 use crate::transfer::failure;
+use crate::transfer::outage::Outages;
 use crate::volume::code;
 use crate::{cluster, rejection};
 
@@ -236,20 +237,7 @@ impl Scheduler<'_> {
                 )?;
             }
         }
-        // The backup of a volume whose pool is unavailable takes minutes to fail.
-        volumes.sort_by_key(|it| {
-            self.attempts
-                .get(&it.id)
-                .is_some_and(|last| last.retry_at.is_some())
-        });
-        for volume in &volumes {
-            let is_due = self.attempts.get(&volume.id).is_none_or(|last| {
-                last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())
-            });
-            if is_due {
-                self.back_up(volume, period).await?;
-            }
-        }
+        self.back_up_due(&volumes, period).await?;
         // Without names, the rules would apply to every volume in the repository.
         let is_due = !volumes.is_empty() && self.maintain_at.is_some_and(|at| at <= Instant::now());
         if is_due {
@@ -262,8 +250,48 @@ impl Scheduler<'_> {
         Ok(())
     }
 
-    async fn back_up(&mut self, volume: &VolumeInfo, period: i64) -> anyhow::Result<()> {
-        let result = match self.is_covered(volume, period).await {
+    /// A failure takes time, so the volumes that are unavailable or have failed before come last.
+    async fn back_up_due(&mut self, volumes: &[VolumeInfo], period: i64) -> anyhow::Result<()> {
+        let mut due = VecDeque::from_iter(volumes.iter().filter(|it| {
+            self.attempts.get(&it.id).is_none_or(|last| {
+                last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())
+            })
+        }));
+        let (mut outages, mut needs_order) = (Outages::default(), !due.is_empty());
+        loop {
+            if needs_order {
+                outages.refresh(&self.runner.access).await;
+                let rank = |it: &&VolumeInfo| (outages.contains(it.id), self.awaits_retry(it.id));
+                due.make_contiguous().sort_by_key(rank);
+            }
+            let Some(volume) = due.pop_front() else {
+                return Ok(());
+            };
+            self.back_up(volume, period, &outages).await?;
+            // A node that has just failed may hold other volumes too.
+            needs_order = self.awaits_retry(volume.id) && !outages.contains(volume.id);
+        }
+    }
+
+    fn awaits_retry(&self, volume: VolumeId) -> bool {
+        let last = self.attempts.get(&volume);
+        last.is_some_and(|it| it.retry_at.is_some())
+    }
+
+    async fn back_up(
+        &mut self,
+        volume: &VolumeInfo,
+        period: i64,
+        outages: &Outages,
+    ) -> anyhow::Result<()> {
+        let is_covered = match self.is_covered(volume, period).await {
+            Ok(false) => (outages
+                .fail_if_overdue(&self.runner.access, volume.id)
+                .await)
+                .map(|()| false),
+            other => other,
+        };
+        let result = match is_covered {
             Ok(true) => None,
             Ok(false) => Some(self.runner.back_up(volume).await),
             Err(error) => {

@@ -180,7 +180,8 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
     let (holder, snapshot) = match found {
         Some(found) => (found.volume, found.snapshot),
         None => {
-            let taken = snapshot::create_temporary(access, source.id).await?;
+            let take = async { Ok(snapshot::create_temporary(access, source.id).await?) };
+            let taken = outage::guard(access, source.id, take).await?;
             (source.record.name.clone(), taken)
         }
     };

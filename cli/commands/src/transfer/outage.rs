@@ -1,10 +1,12 @@
 //! Ends an export, a copy or a backup whose source has an unavailable pool.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_access::placement;
 use polyfs_cli_support::output;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use tokio::time::{Instant, sleep};
 
 use super::failure;
@@ -39,6 +41,38 @@ pub(crate) async fn check(access: &ClusterAccess, volume: VolumeId) -> anyhow::R
         Ok(())
     };
     guard(access, volume, available).await
+}
+
+/// The volumes whose data is unavailable, and since when. With it, a series of backups waits only once for all of them.
+#[derive(Default)]
+pub(crate) struct Outages(BTreeMap<VolumeId, Instant>);
+
+impl Outages {
+    pub(crate) async fn refresh(&mut self, access: &ClusterAccess) {
+        let level = access.links().gate().level().unwrap_or(Level::FIRST);
+        let current = placement::outages(access, level).await.into_keys();
+        let since = |id| (id, self.0.get(&id).copied().unwrap_or_else(Instant::now));
+        self.0 = current.map(since).collect();
+    }
+
+    pub(crate) fn contains(&self, volume: VolumeId) -> bool {
+        self.0.contains_key(&volume)
+    }
+
+    /// Fails at once if the volume has had the time that [`check`] gives it, and is still unavailable.
+    pub(crate) async fn fail_if_overdue(
+        &self,
+        access: &ClusterAccess,
+        volume: VolumeId,
+    ) -> anyhow::Result<()> {
+        if let Some(since) = self.0.get(&volume)
+            && since.elapsed() >= EARLY_TIMEOUT
+            && let Some(outage) = placement::outage(access, volume).await
+        {
+            return Err(failure("unavailable", outage.to_string()));
+        }
+        Ok(())
+    }
 }
 
 async fn watch(access: &ClusterAccess, volume: VolumeId) -> anyhow::Error {
