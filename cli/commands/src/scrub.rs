@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use indicatif::{HumanBytes, ProgressBar};
+use polyfs_access::placement;
 use polyfs_access::scrub::{self, Comparison, Divergence, Scrubs};
 use polyfs_access::status::{self, ClusterView};
 use polyfs_access::volume::erasure;
@@ -42,12 +43,16 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
             .nodes
             .iter()
             .filter(|node| node.replicas > 0 || may_hold_shards(node.id));
-        let nodes: Vec<_> = holders.map(|node| node.id).collect();
+        let running = status::running_nodes(&access, &cluster).await;
+        let (nodes, down): (Vec<_>, Vec<_>) = holders
+            .map(|node| node.id)
+            .partition(|node| running.contains(node));
         // The scrub starts the repair of missing shards, so they are listed first.
         if sealed.is_some() {
             shards.collect(&access).await;
         }
-        let scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
+        let mut scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
+        scrubs.extend(down.into_iter().map(|node| (node, None)));
         if sealed.is_some() {
             shards.collect(&access).await;
         }
@@ -64,15 +69,19 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         );
         bar.set_length((1 + cluster.regions.meta + cluster.regions.data) as u64);
         let show = |done| bar.set_position(done as u64);
-        Ok((
-            scrubs,
-            checks::compare_replicas(&access, &cluster, &show).await,
-        ))
+        let mut comparison = checks::compare_replicas(&access, &cluster, &show).await;
+        let outages = placement::outages(&access, cluster.level.current).await;
+        let unavailable = Vec::from_iter(outages.into_values().map(|it| it.volume));
+        let reason = |name| format!("the data of volume {name} is unavailable");
+        comparison.unchecked.extend(unavailable.iter().map(reason));
+        Ok((scrubs, comparison, unavailable))
     });
     bar.finish_and_clear();
-    let (scrubs, comparison) = scrubs?;
+    let (scrubs, comparison, unavailable) = scrubs?;
     let text = if options.json {
-        format!("{:#}", report_json(&scrubs, &comparison, &shards))
+        let mut json = report_json(&scrubs, &comparison, &shards);
+        json["unchecked_volumes"] = unavailable.into();
+        format!("{json:#}")
     } else {
         shards.annotate_text(report_text(&scrubs, &comparison))
     };

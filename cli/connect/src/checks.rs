@@ -3,9 +3,11 @@
 use futures::future::LocalBoxFuture;
 use polyfs_access::fsck::{self, AuditError, Coverage, FsckError, Progress, Report, Scratch};
 use polyfs_access::scrub::{self, Comparison};
+use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::status::ClusterStatus;
 
 use crate::cluster::ClusterAccess;
+pub use crate::compat::probe_shards;
 
 /// Checks the structure of all available regions.
 #[inline(never)]
@@ -26,10 +28,12 @@ pub fn fsck_spilling(
     Box::pin(fsck::run_spilling(access, scratch, progress))
 }
 
-/// Checks that the shards of all sealed blocks are present.
+/// Checks that the shards of all sealed blocks are present. Also returns the regions that did not respond.
 #[inline(never)]
-pub fn probe_shards(access: ClusterAccess) -> LocalBoxFuture<'static, Result<Report, FsckError>> {
-    Box::pin(fsck::probe_shards(access))
+pub fn probe_available_shards(
+    access: ClusterAccess,
+) -> LocalBoxFuture<'static, Result<(Report, Vec<RegionLine>), FsckError>> {
+    Box::pin(fsck::probe_available_shards(access))
 }
 
 /// Compares the replicas of each group.

@@ -5,9 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::operator::{Answer, Request};
-use polyfs_master::status::ClusterStatus;
+use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
@@ -113,6 +115,21 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
         }
     }
     None
+}
+
+/// The members that are not down. A node is down if the master lacks its heartbeats, and it does not respond to this
+/// process either. A check skips such a node instead of waiting for its timeouts.
+pub async fn running_nodes<R: Runtime>(
+    access: &Access<R>,
+    status: &ClusterStatus,
+) -> BTreeSet<NodeId> {
+    let checks = status.nodes.iter().map(|node| async {
+        let is_running = !matches!(node.state, NodeState::Silent | NodeState::Dead)
+            || access.members_of(node.id).await.is_some();
+        is_running.then_some(node.id)
+    });
+    let found = join_all(checks).await;
+    found.into_iter().flatten().compact_collect()
 }
 
 /// Requests the cluster's status.

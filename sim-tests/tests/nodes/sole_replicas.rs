@@ -1,8 +1,10 @@
 //! Damage to the only replica of a pool affects no other volume, and its data is kept until the purge.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_access::volume;
+use polyfs_access::{fsck, scrub, volume};
+use polyfs_master::entry::Entry;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::pool::{Policy, Replicas};
@@ -14,7 +16,7 @@ use crate::nodes::pool_life::{
 };
 use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::mount::read_write;
-use crate::nodes::support::{each, once};
+use crate::nodes::support::{each, once, time};
 
 const NAME: &str = "fragile";
 
@@ -136,5 +138,67 @@ fn a_sole_replica_that_fails_verification_is_kept_until_the_purge() {
         assert!(is_destroyed(&cluster), "its space was not freed");
         restart(&mut cluster, node).await;
         cluster.until_ok(3).await;
+    });
+}
+
+/// fsck skips exactly these regions, without waiting for a failover.
+async fn assert_skipped_at_once(cluster: &Cluster, lost: &[GroupId]) {
+    let began = time::Instant::now();
+    let checked = fsck::run_available(access(cluster), &|_| {}).await;
+    let (report, coverage) = checked.expect("the master responds");
+    assert!(began.elapsed() < Duration::from_secs(4));
+    assert!(
+        report.findings.is_empty() && report.verified > 0,
+        "{report:?}"
+    );
+    let skipped = BTreeSet::from_iter(coverage.regions.iter().map(|it| &it.group));
+    assert_eq!(skipped, BTreeSet::from_iter(lost));
+}
+
+#[test]
+fn a_closed_replica_does_not_delay_fsck() {
+    once(async || {
+        let (cluster, group, node) = damaged(3, Replicas::Count(1)).await;
+        cluster.nodes[&node].health().corrupt(group, "a record");
+        pause(10).await;
+        assert_skipped_at_once(&cluster, &[group]).await;
+    });
+}
+
+#[test]
+fn a_lost_node_delays_neither_fsck_nor_the_comparison_of_replicas() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(1).await;
+        cluster.join().await;
+        cluster.join().await;
+        cluster.nodes[&3].report_tags(["frail".into()].into());
+        cluster.until_ok(3).await;
+        let (name, value) = ("region_size".into(), "128KiB".into());
+        cluster.propose(Entry::Set { name, value }).await;
+        filled(&cluster, "bystander", 1).await;
+        let options = VolumeOptions::default();
+        let policy = Policy::new(Replicas::Count(1), Some("frail".into()), false);
+        let created =
+            volume::policy::create(&access(&cluster), NAME, &options, &[], Some(&policy)).await;
+        let mount = cluster.mount_volume(1, NAME).await;
+        for file in 0..12 {
+            mount.write(mount.root, &file.to_string(), CONTENT).await;
+        }
+        unmount(mount).await;
+        pause(30).await;
+        let lost = regions(&cluster, created.expect("it is created").id);
+        assert!(lost.len() > 2, "{lost:?}");
+        cluster.kill(3).await;
+        pause(15).await;
+        assert_skipped_at_once(&cluster, &lost).await;
+
+        let status = cluster.status().await.expect("there is a master");
+        let began = time::Instant::now();
+        let found = scrub::compare(&access(&cluster), &status).await;
+        assert!(began.elapsed() < Duration::from_secs(3), "it has retried");
+        assert!(
+            found.unchecked.concat().contains("only 2 of 3"),
+            "{found:?}"
+        );
     });
 }

@@ -24,8 +24,16 @@ pub(super) struct ShardFindings {
 impl ShardFindings {
     /// Adds the shards that are missing, or that their holders know to be damaged.
     pub(super) async fn collect(&mut self, access: &ClusterAccess) {
-        let report = checks::probe_shards(access.clone()).await;
-        self.add(report.map(|it| it.findings).map_err(|it| it.to_string()));
+        match checks::probe_available_shards(access.clone()).await {
+            Ok((report, skipped)) => {
+                self.add(Ok(report.findings));
+                if !skipped.is_empty() {
+                    let why = format!("{} regions are unavailable", skipped.len());
+                    self.error.get_or_insert(why);
+                }
+            }
+            Err(error) => self.add(Err(error.to_string())),
+        }
     }
 
     fn add(&mut self, listing: Result<Vec<Finding>, String>) {

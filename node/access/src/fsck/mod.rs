@@ -40,6 +40,7 @@ use polyfs_schema::stored::Stored as _;
 use thiserror::Error;
 
 use crate::Access;
+pub use crate::compat::probe_shards;
 use chunks::{Borrowed, Written};
 use reader::{Reader, Record};
 
@@ -137,14 +138,17 @@ pub async fn run<R: Runtime>(
     auditor.run().await.map_err(AuditError::in_memory)
 }
 
-/// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data.
+/// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data. Also returns the
+/// regions that did not respond.
 ///
 /// # Errors
-/// When the master or a data region is unavailable.
-pub async fn probe_shards<R: Runtime>(access: Access<R>) -> Result<Report, FsckError> {
-    let (mut reader, mut report) = (Reader::new(access, false).await?, Report::default());
+/// When the master is unavailable.
+pub async fn probe_available_shards<R: Runtime>(
+    access: Access<R>,
+) -> Result<(Report, Vec<RegionLine>), FsckError> {
+    let (mut reader, mut report) = (Reader::new(access, true).await?, Report::default());
     shards::check(&mut reader, false, &|_| {}, &mut report).await?;
-    Ok(report)
+    Ok((report, reader.skipped().to_vec()))
 }
 
 /// What an audit could not check, and the paths of the inodes that it mentions.

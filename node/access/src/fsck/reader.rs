@@ -28,7 +28,8 @@ use polyfs_schema::volume::{Borrower, Origin};
 
 use super::volumes::Volumes;
 use super::{AuditError, FsckError};
-use crate::Access;
+use crate::status::{self, ClusterView};
+use crate::{Access, placement};
 
 /// The records in one page.
 const PAGE: u32 = 2048;
@@ -45,6 +46,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(20);
 /// ... and each later one this long, having had that time too.
 const PATIENCE_LATER: Duration = Duration::from_secs(6);
+/// A pool's sole replica has no failover, and gets this long once the master reports the outage.
+const PATIENCE_SOLE: Duration = Duration::from_secs(1);
 
 /// A record as it is stored.
 pub(super) type Record = (Vec<u8>, Vec<u8>);
@@ -79,7 +82,51 @@ impl<R: Runtime> Reader<R> {
             pool_list: PoolList::default(),
         };
         reader.fetch_map().await?;
+        reader.skip_lost_pools().await?;
         Ok(reader)
+    }
+
+    /// Skips the regions of pools that have no replica on a running node, so that they do not delay the other volumes.
+    async fn skip_lost_pools(&mut self) -> Result<(), FsckError> {
+        if self.skipped.is_none() || self.pools.is_empty() {
+            return Ok(());
+        }
+        let ClusterView::Cluster(cluster) = status::look(&self.access).await else {
+            return Ok(());
+        };
+        let running = status::running_nodes(&self.access, &cluster).await;
+        // Replicas may have moved since the last map.
+        self.fetch_map().await?;
+        let is_lost = |line: &&RegionLine| {
+            line.places.pool().is_some()
+                && self.gap(line.space, Place(line.places.start)).is_none()
+                && !line.replicas.iter().any(|it| running.contains(&it.node))
+        };
+        let mut lost = Vec::from_iter(self.lines.iter().filter(is_lost).cloned());
+        if !lost.is_empty()
+            && placement::outages(&self.access, Level::POOLS)
+                .await
+                .is_empty()
+        {
+            // No clone keeps the pool of a purged volume, so it is about to be dropped, and then reads as empty.
+            let volumes = self.volumes().await?;
+            lost.retain(|line| !line.places.pool().is_some_and(|id| volumes.is_purging(id)));
+        }
+        self.skipped.get_or_insert_default().extend(lost);
+        Ok(())
+    }
+
+    /// Whether a place is in a region that has one replica, in a pool that the master reports as unavailable.
+    async fn is_sole_outage(&self, space: Space, place: Place) -> bool {
+        let line = self.line(space, place).map(|at| &self.lines[at]);
+        match place.pool() {
+            Some(pool)
+                if self.skipped.is_some() && line.is_some_and(|it| it.replicas.len() == 1) =>
+            {
+                placement::outage(&self.access, pool).await.is_some()
+            }
+            _ => false,
+        }
     }
 
     pub(super) async fn volumes(&self) -> Result<Volumes, FsckError> {
@@ -173,8 +220,12 @@ impl<R: Runtime> Reader<R> {
         }
         match (asked, self.line(space, place), &mut self.skipped) {
             (Err(FsckError::NoAnswer { .. } | FsckError::NoMaster), Some(at), Some(skipped)) => {
+                let places = self.lines[at].places;
                 skipped.push(self.lines[at].clone());
-                Ok((None, self.lines[at].places))
+                if place.pool().is_some() {
+                    self.skip_lost_pools().await?;
+                }
+                Ok((None, places))
             }
             (asked, ..) => asked.map(|(answer, places)| (Some(answer), places)),
         }
@@ -192,8 +243,7 @@ impl<R: Runtime> Reader<R> {
             Some([]) => PATIENCE,
             Some(_) => PATIENCE_LATER,
         };
-        let give_up = self.access.runtime().now().mono + patience;
-        let mut tries = 0;
+        let (start, mut tries) = (self.access.runtime().now().mono, 0);
         loop {
             if place.pool().is_some()
                 && (tries > 1 || self.line(space, place).is_none())
@@ -201,7 +251,11 @@ impl<R: Runtime> Reader<R> {
             {
                 self.pool_list = list;
             }
-            if self.access.runtime().now().mono >= give_up || self.dropped(place).is_some() {
+            let waited = self.access.runtime().now().mono.since(start);
+            if waited >= patience
+                || self.dropped(place).is_some()
+                || waited >= PATIENCE_SOLE && self.is_sole_outage(space, place).await
+            {
                 return Err(FsckError::NoAnswer { space, place });
             }
             let Some(at) = self.line(space, place) else {

@@ -1,6 +1,7 @@
 //! Compares the replicas of every group at one log index, from outside the cluster.
 //!
-//! A group counts as compared only if every member has returned a digest. Failed attempts are retried.
+//! A group counts as compared only if every member has returned a digest. Failed attempts are retried, unless they only
+//! lack the replicas of nodes that are down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_master::status::ClusterStatus;
+use polyfs_master::status::{ClusterStatus, NodeLine};
 use polyfs_net::replica::Membership;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
@@ -20,6 +21,7 @@ use polyfs_schema::scrub::{CompareRequest, Step};
 use polyfs_schema::scrub::{Digest, DigestProgress};
 
 use crate::Access;
+use crate::status::running_nodes;
 
 const GROUPS_AT_ONCE: usize = 8;
 /// An election, a move or a split can spoil an attempt.
@@ -92,10 +94,12 @@ pub async fn compare_with_progress<R: Runtime>(
         return result;
     }
     let (mut failed, mut attempts) = (SortedMap::new(), SortedMap::<GroupId, usize>::new());
-    let mut nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
+    let mut nodes = Vec::from_iter(running_nodes(access, status).await);
     loop {
         // Listed again each round: a split moves data to a new group.
         let mut due = holders(access, &mut nodes).await;
+        let is_down = |node: &NodeLine| node.replicas > 0 && !nodes.contains(&node.id);
+        let lacks_node = status.nodes.iter().any(is_down);
         due.retain(|group, _| {
             let tried = attempts.entry(*group).or_default();
             *tried += 1;
@@ -105,24 +109,25 @@ pub async fn compare_with_progress<R: Runtime>(
             break;
         }
         let runs = due.into_iter().map(|(group, nodes)| async move {
-            let token = access.runtime().random();
-            (
+            let attempt = Attempt {
+                access,
                 group,
-                Attempt {
-                    access,
-                    group,
-                    token,
-                }
-                .run(&nodes)
-                .await,
-            )
+                token: access.runtime().random(),
+            };
+            (group, nodes.len(), attempt.run(&nodes).await)
         });
         let mut runs = futures::stream::iter(runs).buffer_unordered(GROUPS_AT_ONCE);
-        while let Some((group, outcome)) = runs.next().await {
+        while let Some((group, holders, outcome)) = runs.next().await {
             failed.remove(&group);
             match outcome {
                 Ok(None) => drop(result.equal.insert(group)),
                 Ok(Some(divergence)) => drop(result.diverged.insert(group, divergence)),
+                // Another attempt would read the same replicas again.
+                Err(why @ Failure::MissingReplicas { found, .. })
+                    if lacks_node && found == holders =>
+                {
+                    result.unchecked.push(format!("{group}: {why}"));
+                }
                 Err(why) => drop(failed.insert(group, format!("{group}: {why}"))),
             }
             progress(result.equal.len() + result.diverged.len());
@@ -178,6 +183,20 @@ async fn holders<R: Runtime>(
     holders
 }
 
+/// Why an attempt was incomplete.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("no replica is reachable")]
+    NoReplica,
+    /// Those that were found are equal.
+    #[error("only {found} of {wanted} replicas are reachable")]
+    MissingReplicas { found: usize, wanted: usize },
+    #[error("no leader can commit")]
+    NoLeader,
+    #[error("no digest from node {0}: {1}")]
+    NoDigest(NodeId, String),
+}
+
 /// One attempt to compare one group.
 struct Attempt<'a, R: Runtime> {
     access: &'a Access<R>,
@@ -198,7 +217,7 @@ impl<R: Runtime> Attempt<'_, R> {
         .await
     }
 
-    async fn run(&self, nodes: &[NodeId]) -> Result<Option<Divergence>, String> {
+    async fn run(&self, nodes: &[NodeId]) -> Result<Option<Divergence>, Failure> {
         let begun = join_all(nodes.iter().map(|node| self.step(*node, Step::Begin))).await;
         let replicas = nodes
             .iter()
@@ -215,14 +234,13 @@ impl<R: Runtime> Attempt<'_, R> {
     async fn compare(
         &self,
         mut replicas: SortedMap<NodeId, ReplicaRecord>,
-    ) -> Result<Option<Divergence>, String> {
+    ) -> Result<Option<Divergence>, Failure> {
         let newest = replicas.values().max_by_key(|record| record.applied);
-        let newest = newest.ok_or("no replica is reachable")?;
+        let newest = newest.ok_or(Failure::NoReplica)?;
         let members = newest.membership.membership().clone();
         replicas.retain(|_, record| members.get_node(&record.replica.0).is_some());
         let (found, wanted) = (replicas.len(), members.nodes().count().max(1));
-        let mut failure =
-            (found < wanted).then(|| format!("only {found} of {wanted} replicas are reachable"));
+        let mut failure = (found < wanted).then_some(Failure::MissingReplicas { found, wanted });
         if found > 1 {
             let index = self.common_index(&replicas).await?;
             let digests = join_all(replicas.keys().map(|node| self.digest(*node, index))).await;
@@ -233,7 +251,7 @@ impl<R: Runtime> Attempt<'_, R> {
                         .entry(digest)
                         .or_default()
                         .push((*node, record.replica)),
-                    Err(why) => failure = Some(format!("no digest from node {node}: {why}")),
+                    Err(why) => failure = Some(Failure::NoDigest(*node, why)),
                 }
             }
             if sides.len() > 1 {
@@ -248,7 +266,7 @@ impl<R: Runtime> Attempt<'_, R> {
     async fn common_index(
         &self,
         replicas: &SortedMap<NodeId, ReplicaRecord>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, Failure> {
         let applied: SortedSet<_> = replicas.values().map(|record| record.applied).collect();
         if let (1, Some(Some(only))) = (applied.len(), applied.first()) {
             return Ok(only.index());
@@ -258,7 +276,7 @@ impl<R: Runtime> Attempt<'_, R> {
                 return Ok(index);
             }
         }
-        Err("no leader can commit".into())
+        Err(Failure::NoLeader)
     }
 
     async fn digest(&self, node: NodeId, index: u64) -> Result<Digest, String> {
