@@ -113,7 +113,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Volume {{ $labels.volume }} uses over 90% of a quota."
-          description: "Delete files, or raise --size or --files with `polyfs volume set {{ $labels.volume }}`."
+          description: "Delete files, or raise the quota with `polyfs volume set {{ $labels.volume }} --size SIZE` or --files."
       - alert: PolyFSMirrorBehind
         expr: max by (job, volume, target) ((polyfs_mirror_lag_seconds > 900 and polyfs_mirror_running == 1) or polyfs_mirror_lag_seconds > 26 * 3600 or polyfs_mirror_failing == 1)
         for: 15m
@@ -127,7 +127,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.volume }} on {{ $labels.target }} is late or failing, or its prune or verification failed."
-          description: "Run `polyfs status` for its age and last error. `polyfs backup forget` drops backups that are no longer made."
+          description: "Run `polyfs status` for its age and last error. `polyfs backup forget VOLUME TARGET` drops backups that are no longer made."
       - alert: PolyFSMountStalled
         expr: max by (job, volume, host, mountpoint) (polyfs_mount_oldest_operation_seconds) > 5
         for: 1m

@@ -32,7 +32,7 @@ impl Plan {
         let invalid = |message: &str| Err(Code::InvalidArgument.with(message));
         let accesses = Access::parse_all(&request.volume_capabilities)?;
         if !request.mutable_parameters.is_empty() {
-            return invalid("mutable parameters are not supported; use `polyfs volume set`");
+            return invalid("mutable parameters are not supported; see `polyfs volume set --help`");
         }
         let mut options = volume_options(&request.parameters)?;
         let has_many_writers = accesses.iter().any(|it| it.writers == Writers::Many);

@@ -258,6 +258,6 @@ pub fn id(text: &str) -> Result<String, String> {
     let text = text.trim().to_ascii_lowercase();
     match text.len() == 12 && text.bytes().all(|it| it.is_ascii_hexdigit()) {
         true => Ok(text),
-        false => Err("an ID has 12 hexadecimal digits; see `polyfs backup list`".into()),
+        false => Err("an ID has 12 hexadecimal digits; see `polyfs backup list TARGET`".into()),
     }
 }

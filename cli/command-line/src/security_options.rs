@@ -43,7 +43,7 @@ pub enum SecretCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum TokenCommand {
-    /// Print a new token for `polyfs mount --token-file`. It is shown only once.
+    /// Print a new token for `polyfs mount --token-file FILE`. It is shown only once.
     Create {
         /// The only volume that the token can mount.
         volume: String,

@@ -2,6 +2,8 @@
 //!
 //! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
 
+#[cfg(test)]
+mod command_tests;
 mod kubernetes;
 mod native;
 
@@ -38,6 +40,8 @@ pub(crate) enum Remedy {
     UseClusterSecret,
     SeparateClusters,
     SalvageSetAside,
+    /// Copies what is left of this volume, whose only replica is lost.
+    RescueFiles(String),
     Recover,
     /// Restarts the mirror on this host.
     RestartMirror(String),
@@ -56,8 +60,10 @@ pub(crate) type Fix = (String, String);
 
 pub(crate) const THREE_NODES: &str =
     "Start nodes on further machines; three survive the loss of one.";
-const FORGET_MIRROR: &str = "`polyfs mirror --forget` drops one that is no longer needed.";
-const FORGET_BACKUP: &str = "`polyfs backup forget` drops backups that are no longer made.";
+const FORGET_MIRROR: &str =
+    "`polyfs mirror VOLUME TARGET --forget` drops one that is no longer needed.";
+const FORGET_BACKUP: &str =
+    "`polyfs backup forget VOLUME TARGET` drops backups that are no longer made.";
 
 impl Remedy {
     /// The remedy for a cluster that cannot be found.
@@ -162,6 +168,7 @@ impl Remedy {
                 "Stop the node, and copy the files before you release them.",
                 "polyfs salvage --set-aside --data DIR --to OUT",
             ),
+            Self::RescueFiles(volume) => return rescue_files("polyfs", volume),
             Self::Recover => (
                 "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
                 "polyfs recover --dry-run --data DIR",
@@ -201,7 +208,10 @@ impl Remedy {
             }
             Self::UpgradeNodes | Self::UpgradeThisHost => return upgrade("", service),
             Self::UpgradeMounts => {
-                return upgrade(" A mount outside Docker needs `polyfs reload`.", service);
+                return upgrade(
+                    " A mount outside Docker needs `polyfs reload MOUNTPOINT`.",
+                    service,
+                );
             }
             Self::StartCluster => (
                 "No node has formed the cluster yet. The agent's log on a manager shows what it waits for:",
@@ -250,6 +260,7 @@ impl Remedy {
                     "{polyfs} docker stop && {polyfs} salvage --set-aside --data {dir}/node --to OUT; {start}"
                 ),
             ),
+            Self::RescueFiles(volume) => return rescue_files(&polyfs, volume),
             Self::Recover => (
                 "Only if their disks are lost for good, run this on every surviving host. It shows what would be lost, and asks.",
                 &format!("{polyfs} docker recover"),
@@ -266,6 +277,16 @@ impl Remedy {
         };
         (advice.into(), command.into())
     }
+}
+
+/// `polyfs` must run on a host, because the files are copied from its mount.
+fn rescue_files(polyfs: &str, volume: &str) -> Fix {
+    (
+        format!(
+            "Start the missing nodes. If their disks are lost for good, copy the surviving files from this read-only mount, where the others fail with EIO. Then unmount it, and run `{polyfs} volume remove {volume} --now`."
+        ),
+        format!("{polyfs} mount MOUNTPOINT --volume {volume} --stale --daemon"),
+    )
 }
 
 fn add_host(lead: &str, service: Option<&str>) -> Fix {
@@ -490,9 +511,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn no_remedy_uses_the_tools_of_another_installation() {
-        let all = [
+    pub(super) fn all_remedies() -> Vec<Remedy> {
+        vec![
             Remedy::AddNode(""),
             Remedy::AddMachine,
             Remedy::AddSpace(""),
@@ -510,10 +530,16 @@ mod tests {
             Remedy::UseClusterSecret,
             Remedy::SeparateClusters,
             Remedy::SalvageSetAside,
+            Remedy::RescueFiles("db".into()),
             Remedy::Recover,
             Remedy::RestartMirror(String::new()),
             Remedy::RetryBackup(String::new()),
-        ];
+        ]
+    }
+
+    #[test]
+    fn no_remedy_uses_the_tools_of_another_installation() {
+        let all = all_remedies();
         for remedy in &all {
             let [units, by_hand] = [Launcher::Units, Launcher::Operator].map(|it| it.fix(remedy).1);
             assert!(

@@ -53,7 +53,7 @@ pub(crate) async fn execute(
         let intervals = snapshots.iter().filter_map(SnapshotInfo::interval);
         if let count @ 1.. = intervals.filter(|it| !schedule.contains_key(it)).count() {
             output::notice(&format!(
-                "note: volume {name} keeps the snapshots of earlier rules ({count}) until you run `polyfs snapshot remove`"
+                "note: volume {name} keeps the snapshots of earlier rules ({count}) until you run `polyfs snapshot remove {name} SNAPSHOT`"
             ));
         }
     }

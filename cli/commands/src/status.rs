@@ -336,7 +336,7 @@ fn nodes_text(
             }
             let mut why = reasons(why, hosts);
             if !left.reachable.is_empty() {
-                why += "  without a quorum, `polyfs mount --stale` reads what the running nodes have\n";
+                why += "  without a quorum, `polyfs mount MOUNTPOINT --stale` reads what the running nodes have\n";
             }
             format!("cluster {}: unavailable\n{why}\n{table}", left.cluster)
         }

@@ -1,5 +1,6 @@
 //! `polyfs volume`: runs the commands and prints their results.
 
+pub(crate) mod arguments;
 pub(crate) mod creation;
 pub(crate) mod recreated;
 pub(crate) mod services;
@@ -14,12 +15,12 @@ use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
-use polyfs_cli_support::output::{self, usage};
+use polyfs_cli_support::output;
 use polyfs_command_line::CommonOptions;
 use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_command_line::snapshot_flags::{SnapshotFlags, Visibility};
 use polyfs_command_line::volume_options::{
-    CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
+    CloneVolume, Create, ErasureAfter, Modes, VolumeCommand, bare_name,
 };
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
@@ -186,38 +187,13 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
 }
 
 pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
+    arguments::check(command)?;
     let common = match command {
         VolumeCommand::Import(options) => {
             return report(&options.create.target.common, import::run(options));
         }
         VolumeCommand::Export(options) => return export::run(options),
         VolumeCommand::Copy(options) => return volume_copy::run(options),
-        VolumeCommand::Set {
-            limits: Limits {
-                size: None,
-                files: None,
-            },
-            modes,
-            snapshots,
-            policy,
-            ..
-        } if *modes == Modes::default()
-            && *snapshots == SnapshotFlags::default()
-            && policy.is_empty() =>
-        {
-            return Err(usage(
-                "nothing to set: give --size, --files, --for, --metadata, --exclusive, --timeout, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
-            ));
-        }
-        VolumeCommand::Clone(CloneVolume {
-            source: (_, Some(_)),
-            snapshot: Some(_),
-            ..
-        }) => {
-            return Err(usage(
-                "name the snapshot once: as VOLUME@SNAPSHOT or with --snapshot",
-            ));
-        }
         VolumeCommand::List { common, .. } | VolumeCommand::Clone(CloneVolume { common, .. }) => {
             common
         }
@@ -570,7 +546,7 @@ fn quota_warning(volume: &VolumeInfo) -> Option<String> {
         |used: u64, limit: Option<u64>| (u128::from(used) * 100).checked_div(limit?.into());
     let used = percent(usage.bytes, quota.bytes).max(percent(usage.files, quota.files))?;
     (used >= 90 && volume.is_live()).then(|| {
-        format!("warning: volume {name} uses {used}% of its quota; delete files, or raise it with `polyfs volume set`")
+        format!("warning: volume {name} uses {used}% of its quota; delete files, or raise --size or --files; see `polyfs volume set --help`")
     })
 }
 

@@ -227,7 +227,7 @@ fn check_not_briefcase(target: &Target) -> anyhow::Result<()> {
         |it: &Path| polyfs_briefcase::is_briefcase(it) && !it.join(CONTROL_DIR).exists();
     if target.directory().is_some_and(is_briefcase) {
         return Err(usage(format!(
-            "{target} is an encrypted briefcase; use `polyfs briefcase sync`"
+            "{target} is an encrypted briefcase; see `polyfs briefcase sync --help`"
         )));
     }
     Ok(())

@@ -127,7 +127,7 @@ pub(crate) async fn open_session(
         }
         Err(_) => {
             bail!(
-                "cannot reach the master; run `polyfs status` for the cause, then try again. Without a quorum, `polyfs mount --stale` reads what the running nodes have"
+                "cannot reach the master; run `polyfs status` for the cause, then try again. Without a quorum, `polyfs mount MOUNTPOINT --stale` reads what the running nodes have"
             )
         }
     }

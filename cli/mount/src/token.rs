@@ -35,7 +35,7 @@ pub(crate) async fn check(access: &ClusterAccess, config: &ClientConfig) -> anyh
     {
         Ok(TokenResponse::Rights(None)) => {
             bail!(
-                "token {token} was revoked, or is unknown to this cluster; create a new one with `polyfs token create`"
+                "token {token} was revoked, or is unknown to this cluster; create a new one with `polyfs token create VOLUME`"
             )
         }
         // Opening the session waits for the master.

@@ -266,7 +266,9 @@ pub enum SnapshotError {
     #[error("the volume was removed or is still being created; see `polyfs volume list --all`")]
     NoVolume,
     /// The table is full.
-    #[error("the volume has too many snapshots; remove some with `polyfs snapshot remove`")]
+    #[error(
+        "the volume has too many snapshots; remove some with `polyfs snapshot remove VOLUME SNAPSHOT`"
+    )]
     TooMany,
     /// The mounts on these hosts did not acknowledge in time.
     #[error("no snapshot was taken: the mounts on {} did not write back or respond in time; check them and `polyfs status`, then retry", .0.join(", "))]

@@ -557,7 +557,7 @@ pub enum VolumeError {
     NotFound(String),
     /// A create found the name in use.
     #[error(
-        "volume {0} already exists with different options; change them with `polyfs volume set`"
+        "volume {0} already exists with different options; to change them, see `polyfs volume set --help`"
     )]
     Exists(String),
     /// A restore found the name in use.
@@ -643,9 +643,11 @@ pub enum VolumeError {
         "volume {0} was created without a policy; copy it into one with `polyfs volume copy {0}` and --replicas, --disks or --local"
     )]
     NoPolicy(String),
-    /// The policy needs more replicas than the shared regions have, from which this volume reads. Level 9.
+    /// The policy needs more replicas than the shared regions have, from which this volume or `VOLUME@SNAPSHOT` reads.
+    /// Level 9.
     #[error(
-        "volume {0} has data that was written without a policy and keeps the cluster's number of replicas; for more, copy it with `polyfs volume copy {0} --replicas N`"
+        "volume {0} has data that was written without a policy and keeps the cluster's number of replicas; for more, copy it with `polyfs volume copy {0}{new} --replicas N`",
+        new = if .0.contains('@') { " NEW" } else { "" }
     )]
     SharedData(String),
     /// The nodes cannot meet the policy. Level 9.
@@ -661,7 +663,7 @@ pub enum VolumeError {
     AmbiguousClaim(String, Vec<String>),
     /// A purge found retained snapshots. Holds the volume's label. Level 9.
     #[error(
-        "volume {0} has VolumeSnapshots, which `polyfs snapshot list {0}` shows as csi.*; delete them first, with kubectl or `polyfs snapshot remove`"
+        "volume {0} has VolumeSnapshots, which `polyfs snapshot list {0}` shows as csi.*; delete them first, with kubectl or `polyfs snapshot remove {0} SNAPSHOT`"
     )]
     Retained(String),
     /// The limit on volumes that are not removed is reached. Level 9.

@@ -34,7 +34,7 @@ pub enum TraceError {
     NotPolyfs,
     /// No process listens for the mount.
     #[error(
-        "the mount has no trace socket in this network namespace. If it runs an older polyfs, replace that binary and use `polyfs reload`, or mount it again; trace a container's volume from its host. A briefcase, or a mount whose process has ended, cannot be traced"
+        "the mount has no trace socket in this network namespace. If it runs an older polyfs, replace that binary and use `polyfs reload MOUNTPOINT`, or mount it again; trace a container's volume from its host. A briefcase, or a mount whose process has ended, cannot be traced"
     )]
     NoSocket,
     /// Any user can listen under any name.

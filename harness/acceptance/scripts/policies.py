@@ -26,7 +26,7 @@ from backups import (
     overwrite,
 )
 from mirror_targets import Tree, sh, until
-from mirrors import BINARY, CASE, SIZES, Process, passed, run, spawn
+from mirrors import BINARY, CASE, SIZES, Process, passed, run, spawn, stop
 
 DATA = random.randbytes(2 * MIB)
 
@@ -124,6 +124,7 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     run("volume clone db scratch --replicas 1 --local=false")
     scratch = cluster.mount("scratch")
     scratch.put("own", DATA)
+    scratch.put("small", b"kept with the metadata")
     run("volume set scratch --disks bulk")
     # The data that it borrows stays on the disks of db.
     holders = [*tagged("ssd"), hdd]
@@ -143,6 +144,29 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     await_nodes("scratch", holders)
     assert "all is well" in run("fsck")
     passed("a clone moves between disks; ok-to-stop, drain and fsck")
+
+
+def check_schedule_order() -> None:
+    run("volume create younger")
+    words = f"backup schedule scheduled --keep hourly:1 --once {KEY} --json"
+    lines = run(f"{words} --volume scratch,younger", 1).splitlines()
+    first, second = map(json.loads, lines[:2])
+    assert first["backup"]["volume"] == "younger", lines
+    assert (second["volume"], second["code"]) == ("scratch", "unavailable"), lines
+    assert "backup-" not in run("snapshot list scratch")
+    passed("a schedule backs up the available volumes first")
+
+
+def check_rescue(borrowed: bytes) -> None:
+    assert "--volume scratch --stale" in run("doctor", 1)
+    tree = Tree("rescue")
+    mount = spawn(f"mount {tree.root} --volume scratch --stale")
+    until("a stale mount", tree.root.is_mount, 0.05)
+    assert tree.get("small") == b"kept with the metadata"
+    assert tree.get("file") == borrowed
+    sh(f"if cat {tree.root}/own >/dev/null; then false; fi")
+    stop(mount)
+    passed("the advised mount reads the surviving files")
 
 
 def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
@@ -169,6 +193,9 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     assert report["unchecked_volumes"] == ["scratch"], report
     assert report["unchecked_paths"] == ["scratch:/own"], report
     assert report["chunks_verified"] and not report["findings"], report
+    assert json.loads(run("scrub --json", 1))["unchecked_volumes"] == ["scratch"]
+    check_schedule_order()
+    check_rescue(expected)
     run("volume remove scratch --now")
     cluster.wait(lambda it: it["regions"]["unavailable"] == 0)
     run(f"node remove {hdd}")

@@ -31,7 +31,7 @@ pub enum NodeFailure {
     Corrupt(String),
     /// A group's only voter is damaged.
     #[error(
-        "stored data of {group} is damaged: {what}. This node is the group's only voter; keep the directory, and restore it from a backup or use polyfs salvage"
+        "stored data of {group} is damaged: {what}. This node is the group's only voter; keep the directory, and restore it from a backup or use `polyfs salvage --data DIR --to OUT`"
     )]
     OnlyVoter {
         /// The group.

@@ -43,7 +43,7 @@ pub enum IdentityError {
     Disowned,
     /// The cluster was recovered without this node.
     #[error(
-        "this node is fenced out: `polyfs recover` rebuilt its cluster without it. Copy any files you need with `polyfs salvage`, then start it with an empty data directory"
+        "this node is fenced out: `polyfs recover` rebuilt its cluster without it. Copy any files you need with `polyfs salvage --data DIR --to OUT`, then start it with an empty data directory"
     )]
     Fenced,
     /// A recovery was interrupted.

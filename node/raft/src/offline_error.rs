@@ -21,7 +21,7 @@ pub enum OfflineError {
     NoStore(&'static str),
     /// It is too damaged for a node to run on.
     #[error(
-        "it is damaged ({0}); leave it out of the recovery, and copy its files with `polyfs salvage`"
+        "it is damaged ({0}); leave it out of the recovery, and copy its files with `polyfs salvage --data DIR --to OUT`"
     )]
     Damaged(String),
     /// The directories do not belong together.

@@ -230,7 +230,7 @@ impl Channel {
                 "wrong secret: the peer has a different one; use the same --secret-file on every machine",
             ),
             (true, Some(_)) => NetError::Denied(
-                "the token belongs to another cluster or to a removed secret; create a new one with `polyfs token create`",
+                "the token belongs to another cluster or to a removed secret; create a new one with `polyfs token create VOLUME`",
             ),
             (false, _) => failed(error),
         }

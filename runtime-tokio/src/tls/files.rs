@@ -134,7 +134,7 @@ pub(super) fn parse_secrets(bytes: &[u8]) -> Result<Vec<Key>, &'static str> {
 fn parse_secret(line: &str) -> Result<Key, &'static str> {
     let generated = line.strip_prefix(SECRET_PREFIX);
     if line.starts_with(TOKEN_PREFIX) {
-        Err("it holds a token; pass it to `polyfs mount --token-file`")
+        Err("it holds a token; pass it to `polyfs mount MOUNTPOINT --token-file FILE`")
     } else if generated.is_some_and(|random| random.len() != GENERATED_CHARS) {
         Err(
             "the secret is truncated or followed by other text; copy it again, on a line of its own",
@@ -149,7 +149,8 @@ fn parse_secret(line: &str) -> Result<Key, &'static str> {
 }
 
 pub(super) fn parse_token(bytes: &[u8]) -> Result<Token, &'static str> {
-    const INVALID: &str = "it holds no complete token; copy the output of `polyfs token create`";
+    const INVALID: &str =
+        "it holds no complete token; copy the output of `polyfs token create VOLUME`";
     let text = text_of(bytes).ok_or(INVALID)?;
     // A token is long, and mail programs and terminals wrap it.
     let joined = Zeroizing::new(lines(&text).collect::<String>());

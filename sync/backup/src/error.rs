@@ -33,31 +33,31 @@ pub enum Error {
     #[error("key and key.bak are damaged or missing; restore one from a copy of the repository")]
     KeyLost,
     /// This file of the repository fails verification.
-    #[error("{0} is damaged; `polyfs backup verify` shows which backups are intact")]
+    #[error("{0} is damaged; `polyfs backup verify TARGET` shows which backups are intact")]
     Damaged(String),
     /// This file of the repository does not exist.
-    #[error("{0} is missing; `polyfs backup verify` shows which backups are intact")]
+    #[error("{0} is missing; `polyfs backup verify TARGET` shows which backups are intact")]
     Missing(String),
     /// The manifest of this backup is damaged, so the packs that it needs are unknown.
     #[error(
-        "the manifest of backup {0} is damaged; to give that backup up, run `polyfs backup prune --backup {0}`"
+        "the manifest of backup {0} is damaged; to give that backup up, run `polyfs backup prune TARGET --backup {0}`"
     )]
     DamagedManifest(String),
     /// Another cluster owns the repository.
     #[error(
-        "the repository belongs to another cluster, {0}; use another target, or run `polyfs backup create` with --take-over if this cluster replaces that one"
+        "the repository belongs to another cluster, {0}; use another target, or run `polyfs backup create VOLUME TARGET --take-over` if this cluster replaces that one"
     )]
     OtherCluster(ClusterId),
     /// This record of the owner fails verification.
     #[error(
-        "{0} is damaged, so the repository's cluster is unknown; run `polyfs backup verify` with --repair, or `polyfs backup create` with --take-over"
+        "{0} is damaged, so the repository's cluster is unknown; run `polyfs backup verify TARGET --repair`, or `polyfs backup create VOLUME TARGET --take-over`"
     )]
     DamagedOwner(String),
     /// A pack of the new backup went away before its manifest was written.
     #[error("{0} was removed or found damaged during the backup; run the command again")]
     PackWithdrawn(String),
     /// No backup matches this description.
-    #[error("there is no backup{0}; see `polyfs backup list`")]
+    #[error("there is no backup{0}; see `polyfs backup list TARGET`")]
     NoBackup(String),
     /// The repository has backups of these volumes, and none was chosen.
     #[error("it has backups of several volumes ({}); choose one with --volume or --backup", .0.join(", "))]
@@ -78,7 +78,7 @@ pub enum Error {
     #[error("{0} is unreadable: {1}")]
     Unreadable(String, #[source] io::Error),
     /// This backup cannot be removed.
-    #[error("backup {0} is pinned; run `polyfs backup unpin` first")]
+    #[error("backup {0} is pinned; run `polyfs backup unpin TARGET {0}` first")]
     Pinned(String),
 }
 

@@ -49,7 +49,7 @@ impl Area {
     /// The error for a file that fails verification.
     pub(crate) fn damaged(self, name: &str) -> io::Error {
         let message = format!(
-            "{}{name} is damaged or missing; `polyfs briefcase verify --repair` keeps all that is intact",
+            "{}{name} is damaged or missing; `polyfs briefcase verify DIR --repair` keeps all that is intact",
             self.prefix()
         );
         io::Error::new(ErrorKind::InvalidData, message)
@@ -154,7 +154,7 @@ impl Folder {
     /// Locks an existing briefcase. Fails with `ResourceBusy` if it is in use.
     pub fn lock(path: &Path, writable: bool) -> io::Result<Self> {
         if !has_key(path)? {
-            let message = "it is not a briefcase; check that the stick is mounted, or run `polyfs briefcase init`";
+            let message = "it is not a briefcase; check that the stick is mounted, or run `polyfs briefcase init DIR`";
             return Err(io::Error::new(ErrorKind::NotFound, message));
         }
         Self::attach(path, writable)

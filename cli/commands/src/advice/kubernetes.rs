@@ -1,6 +1,6 @@
 //! The commands that fix a problem on Kubernetes.
 
-use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, quoted};
+use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, quoted, rescue_files};
 
 /// `dir` is the host directory. A command for one node runs on that node, and so needs no API server.
 pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
@@ -42,7 +42,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             "{lead} POLYFS_CAPACITY or lower POLYFS_HEADROOM in the ConfigMap polyfs-settings or the chart's settings, or add a node."
         )),
         Remedy::UpgradeNodes | Remedy::UpgradeThisHost => upgrade(""),
-        Remedy::UpgradeMounts => upgrade(" A mount outside Kubernetes needs `polyfs reload`."),
+        Remedy::UpgradeMounts => upgrade(" A mount outside Kubernetes needs `polyfs reload MOUNTPOINT`."),
         Remedy::StartCluster => (
             "No node has formed the cluster yet. The agents' logs show what they wait for:".into(),
             logs("agent"),
@@ -78,6 +78,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             "On that node's machine, copy the files before you release them.".into(),
             format!("{} && {polyfs} salvage --set-aside --data {dir}/node --to OUT; {}", maintain("stop"), maintain("start")),
         ),
+        Remedy::RescueFiles(volume) => rescue_files(&polyfs, volume),
         Remedy::Recover => (
             "Only if their disks are lost for good, run this on every surviving machine. It shows what would be lost, and asks.".into(),
             maintain("recover"),

@@ -91,14 +91,14 @@ pub(super) fn run(options: &Options) -> Outcome {
         };
         return Err(failure.into());
     }
-    let text = "all volumes are restored. If this cluster replaces the old one, run `polyfs backup create` once with --take-over, and start the backup schedule";
+    let text = "all volumes are restored. If this cluster replaces the old one, run `polyfs backup create VOLUME TARGET --take-over` once, and start the backup schedule";
     Ok((json!({ "done": true, "volumes": rows }), text.into()))
 }
 
 fn occupied(name: &str) -> anyhow::Error {
     let remedy = if name == DEFAULT { "empty" } else { "remove" };
     let text = format!(
-        "it already exists, and was left as it is; {remedy} it, or restore with --volume {name} --to-volume NEW"
+        "it already exists, and was left as it is; {remedy} it, or run `polyfs backup restore TARGET --volume {name} --to-volume NEW`"
     );
     failure("exists", text)
 }
@@ -211,7 +211,7 @@ impl Restorer<'_> {
             created: job.summary().created,
             snapshot_prefix: RESTORED.into(),
         };
-        let pending = "`polyfs backup restore --all` has not set the volume's options yet";
+        let pending = "`polyfs backup restore TARGET --all` has not set the volume's options yet";
         report(Some(last), Some(pending.to_owned())).await?;
         job.apply_options(&self.access, volume).await?;
         report(None, None).await?;

@@ -31,7 +31,7 @@ pub(super) fn run(options: &Verify) -> anyhow::Result<()> {
             ),
             (false, _) => (
                 "are",
-                "run this command with --repair, and then make a new backup. Older backups stay affected until `polyfs backup prune --backup ID` removes them",
+                "run this command with --repair, and then make a new backup. Older backups stay affected until `polyfs backup prune TARGET --backup ID` removes them",
             ),
         };
         complaint = (!found.is_clean()).then(|| {

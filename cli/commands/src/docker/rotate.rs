@@ -143,7 +143,7 @@ impl Rotator<'_> {
         tokens.retain(|it| !it.revoked && it.volume.is_some() && Some(&it.issuer) == keys.get(1));
         ensure!(
             tokens.is_empty(),
-            "these tokens would stop working with the old secret: {}; create new ones, remount, and run `polyfs token revoke` for each",
+            "these tokens would stop working with the old secret: {}; create new ones, remount, and run `polyfs token revoke ID` for each",
             Vec::from_iter(tokens.iter().map(|it| it.key.to_string())).join(", ")
         );
         Ok(())

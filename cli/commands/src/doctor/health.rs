@@ -109,10 +109,15 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Find the affected files, and restore or delete them.",
             "polyfs fsck",
         )),
+        HealthReason::SoleReplicaUnavailable { volumes, .. } => {
+            fail(Remedy::RescueFiles(match &volumes.named[..] {
+                [only] => shell_word(&only.0, "VOLUME").into(),
+                _ => "VOLUME".into(),
+            }))
+        }
         HealthReason::MasterUnreachable { .. }
         | HealthReason::NoQuorum { .. }
         | HealthReason::CommitsStalled { .. }
-        | HealthReason::SoleReplicaUnavailable { .. }
         | HealthReason::VolumesUnavailable { .. }
         | HealthReason::RolledBack { .. }
         | HealthReason::BlocksLost { .. } => fail(Remedy::StartNodes),

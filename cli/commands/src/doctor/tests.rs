@@ -200,6 +200,7 @@ fn problems_of_the_status_get_commands() {
         &[
             "the disk of node n2 at b:2 keeps its log waiting: look at that disk",
             "a new reason",
+            "the only replica of the data of tmp is unavailable on n2: bring it back, or if it is lost, run `polyfs volume remove` for each; other volumes are not affected",
         ],
     );
     facts.status.volumes = Some(vec![VolumeRow {
@@ -220,6 +221,7 @@ fn problems_of_the_status_get_commands() {
     for expected in [
         "node drain n2",
         "a new reason",
+        "mount MOUNTPOINT --volume tmp --stale",
         "volume set db --files 20",
         "polyfs-mirror@",
         "polyfs backup create",

@@ -6,7 +6,7 @@ use polyfs_access::snapshot;
 use polyfs_access::volume::clones::CloneError;
 use polyfs_access::volume::history::{self, Found};
 use polyfs_access::volume::{self, policy, staging, succession};
-use polyfs_cli_support::output::{self, usage};
+use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::transfer_options::CopyVolume;
 use polyfs_connect::client;
@@ -28,11 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the command and prints its result.
 pub(crate) fn run(options: &CopyVolume) -> anyhow::Result<()> {
-    if options.source.1.is_some() && options.name.is_none() {
-        return Err(usage(
-            "the copy of a snapshot needs a name: polyfs volume copy VOLUME@SNAPSHOT NEW",
-        ));
-    }
     report(&options.common, cluster::block_on(execute(options)))
 }
 

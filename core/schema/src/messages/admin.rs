@@ -34,7 +34,8 @@ messages! {
             "without {node} there is no living majority of {groups}: their files are lost unless other nodes that hold them return, for a removed node never does"
             => "without {node} there is no quorum of {groups}: their files are lost unless other nodes that hold them return; a removed node cannot rejoin";
         NoReplacement { groups: List<GroupId>, nodes: List<NodeId> } = "no_replacement",
-            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`";
+            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`"
+            => "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove NODE`";
         MayHoldShards { node: NodeId, regions: u64 } = "may_hold_shards",
             "{node} may hold shards: {regions} data regions have not reported their sealed blocks yet; retry shortly";
         HoldsShards { node: NodeId, count: u64 } = "holds_shards",
@@ -61,11 +62,14 @@ messages! {
         LastWaypoint { address: String } = "last_waypoint",
             "the last reachable waypoint, {address}, is on that host: start another, and add it to --waypoint of every node and mount";
         StopsSoleReplica { volumes: List<Name> } = "stops_sole_replica",
-            "the only replica of {volumes} would be unavailable meanwhile: run `polyfs node drain` first, or accept that";
+            "the only replica of {volumes} would be unavailable meanwhile: run `polyfs node drain` first, or accept that"
+            => "the only replica of {volumes} would be unavailable meanwhile: run `polyfs node drain NODE --wait` first, or accept that";
         LosesVolumes { node: NodeId, volumes: List<Name> } = "loses_volumes",
-            "without {node} the data of {volumes} is lost: drain the node, or run `polyfs volume remove` first";
+            "without {node} the data of {volumes} is lost: drain the node, or run `polyfs volume remove` first"
+            => "without {node} the data of {volumes} is lost: drain the node. If it is gone, first copy the surviving files from `polyfs mount MOUNTPOINT --volume NAME --stale`, and run `polyfs volume remove NAME --now`";
         BreaksPolicy { node: NodeId, volumes: List<Name> } = "breaks_policy",
-            "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy with `polyfs volume set`";
+            "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy with `polyfs volume set`"
+            => "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy; see `polyfs volume set --help`";
         OneReplica = "one_replica", "with one replica, the loss of a single disk loses the volume's data";
         FewMachines { replicas: usize, machines: usize } = "few_machines",
             "{replicas} replicas need {replicas} machines, and the nodes for this volume are on {machines}: the loss of one machine can make it unavailable";

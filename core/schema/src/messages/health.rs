@@ -27,7 +27,8 @@ messages! {
             "{count} of {total} groups depend on the disk of node {node} at {address}, their only voter";
         MoreSoleVoters { count: usize } = "more_sole_voters", "{count} more nodes each hold the only voter of a group";
         NoReplacement { groups: List<GroupId>, nodes: List<NodeId> } = "no_replacement",
-            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`";
+            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`"
+            => "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove NODE`";
         NodeUnreachable { node: NodeId, address: String } = "node_unreachable",
             "node {node} at {address} is not heard"
             => "node {node} at {address} is unreachable";
@@ -89,13 +90,16 @@ messages! {
         ElectionsPending { count: usize } = "elections_pending",
             "{count} idle regions are electing leaders in turn; those that clients use go first";
         SoleReplicaUnavailable { volumes: List<Name>, nodes: List<NodeId> } = "sole_replica_unavailable",
-            "the only replica of the data of {volumes} is unavailable on {nodes}: bring it back, or if it is lost, run `polyfs volume remove` for each; other volumes are not affected";
+            "the only replica of the data of {volumes} is unavailable on {nodes}: bring it back, or if it is lost, run `polyfs volume remove` for each; other volumes are not affected"
+            => "the only replica of the data of {volumes} is unavailable on {nodes}: bring it back. If it is lost, copy the surviving files from `polyfs mount MOUNTPOINT --volume NAME --stale`, and run `polyfs volume remove NAME --now`; other volumes are not affected";
         VolumesUnavailable { volumes: List<Name> } = "volumes_unavailable", "volumes with unavailable data: {volumes}";
         VolumesUnderReplicated { volumes: List<Name> } = "volumes_under_replicated", "volumes with too few healthy replicas: {volumes}";
         TooFewNodes { volumes: List<Name>, needed: usize, usable: usize } = "too_few_nodes",
-            "the policy of {volumes} needs {needed} nodes, and the cluster has {usable}: add nodes, or lower --replicas with `polyfs volume set`";
+            "the policy of {volumes} needs {needed} nodes, and the cluster has {usable}: add nodes, or lower --replicas with `polyfs volume set`"
+            => "the policy of {volumes} needs {needed} nodes, and the cluster has {usable}: add nodes, or lower the number with `polyfs volume set NAME --replicas N`";
         TooFewTagged { volumes: List<Name>, needed: usize, tag: Name, usable: usize } = "too_few_tagged",
-            "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set`";
+            "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set`"
+            => "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set NAME --disks TAG`";
         TooFewDomains { volumes: List<Name>, needed: usize } = "too_few_domains",
             "the {needed} replicas of {volumes} share machines, or are mostly in one zone: add machines to the smaller zones, or lower the number with `polyfs volume set NAME --replicas N`";
         WrongDisks { volumes: List<Name>, tag: Name } = "wrong_disks",
@@ -105,7 +109,7 @@ messages! {
         CopyOnlyVoters { nodes: List<NodeId> } = "copy_only_voters",
             "the copy-only nodes {nodes} keep their votes until other nodes take them: if this lasts, add a node, restart them without --copy-only, or accept fewer voters with `polyfs node drain NODE --force`";
         BorrowedData { volumes: List<Name> } = "borrowed_data",
-            "some data of {volumes} is shared with other volumes, and stays on their disks: to store all of a volume under its own policy, copy it with `polyfs volume copy`";
+            "some data of {volumes} is shared with other volumes, and stays on their disks: to store all of a volume under its own policy, copy it with `polyfs volume copy NAME`";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
         DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",

@@ -207,7 +207,7 @@ impl<R: Runtime> Monitor<R> {
         let mut state = self.state.lock();
         let verdict = state.check(seen, self.sequence());
         if verdict == rollback::Verdict::NewLoss {
-            tracing::warn!(name: LogEvent::RollbackDetected.name(), %peer, "this node was rolled back: a peer saw it acknowledge writes that it no longer has. Until its replicas catch up, elections need every voter: start all other nodes, or if one is lost, stop this node and run `polyfs recover`");
+            tracing::warn!(name: LogEvent::RollbackDetected.name(), %peer, "this node was rolled back: a peer saw it acknowledge writes that it no longer has. Until its replicas catch up, elections need every voter: start all other nodes, or if one is lost, stop this node and run `polyfs recover --data DIR`");
             self.begin_run(&mut state, true);
         }
         state.report(verdict, self.sequence())
