@@ -11,6 +11,7 @@ use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::vfs::{Call, Reply};
 use polyfs_schema::volume::VolumeOptions;
 
+use crate::nodes::digests::operator;
 use crate::nodes::pool_life::{
     CONTENT, access, assert_intact, filled, pause, purge, regions, unmount,
 };
@@ -193,8 +194,8 @@ fn a_lost_node_delays_neither_fsck_nor_the_comparison_of_replicas() {
         assert_skipped_at_once(&cluster, &lost).await;
 
         let status = cluster.status().await.expect("there is a master");
-        let began = time::Instant::now();
-        let found = scrub::compare(&access(&cluster), &status).await;
+        let (operator, began) = (operator(&cluster).await, time::Instant::now());
+        let found = scrub::compare(&operator, &status).await;
         assert!(began.elapsed() < Duration::from_secs(3), "it has retried");
         assert!(
             found.unchecked.concat().contains("only 2 of 3"),
