@@ -21,6 +21,7 @@ pub mod mount_options;
 mod node_commands;
 pub mod node_names;
 mod node_options;
+mod optional_values;
 pub mod output_format;
 pub mod parsing;
 pub mod policy_flags;

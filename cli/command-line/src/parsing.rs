@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use crate::installed::Installed;
-use crate::{Invocation, configuration, help, policy_flags};
+use crate::{Invocation, configuration, help, optional_values};
 
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
@@ -30,7 +30,7 @@ pub fn with_file<T>(
     tree: fn() -> clap::Command,
     parse: &impl Fn(&[OsString]) -> Result<T, clap::Error>,
 ) -> Result<T, clap::Error> {
-    let typed = policy_flags::join_local_value(typed);
+    let typed = optional_values::join(typed, tree);
     let invocation = parse(&typed);
     // The file may supply a required argument.
     if let Err(error) = &invocation

@@ -1,7 +1,5 @@
 //! `--replicas`, `--disks` and `--local` of the commands that create or change a volume, and `--tag` of nodes.
 
-use std::ffi::OsString;
-
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use polyfs_schema::placement::{PolicyError, VOTERS_MAX, check_tag};
@@ -57,24 +55,6 @@ impl PolicyFlags {
     pub fn for_new(&self, is_exclusive: bool) -> Option<Policy> {
         (!self.is_empty()).then(|| self.over(Policy::new(Replicas::Default, None, is_exclusive)))
     }
-}
-
-/// Rewrites `--local false` as `--local=false`. Otherwise `volume copy` would take the value for the name of the copy.
-pub(crate) fn join_local_value(mut words: Vec<OsString>) -> Vec<OsString> {
-    let flag = words
-        .iter()
-        .take_while(|word| *word != "--")
-        .position(|word| word == "--local");
-    if let Some(at) = flag
-        && let Some(next) = words.get(at + 1)
-        && let Some(text) = ["true", "false", "yes", "no", "on", "off"]
-            .into_iter()
-            .find(|it| next.eq_ignore_ascii_case(it))
-    {
-        words[at] = format!("--local={text}").into();
-        words.remove(at + 1);
-    }
-    words
 }
 
 pub fn replicas(text: &str) -> Result<Replicas, String> {
