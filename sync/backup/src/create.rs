@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use polyfs_schema::planted;
 use polyfs_threads::parallel;
 
+use crate::SnapshotReader;
 use crate::baseline::Baseline;
 use crate::delta::{self, Planner, Step};
 use crate::error::{Error, Result};
@@ -12,7 +13,6 @@ use crate::exclude::Exclude;
 use crate::format::{Extras, Journal, Manifest, Pack, SnapshotId, Summary};
 use crate::packer::{Buffers, FilledPack, Packer};
 use crate::repository::{ManifestName, Repository, cipher_failure, dir};
-use crate::source::SnapshotReader;
 
 /// Each holds up to 2 MiB of data.
 const READ_THREADS: usize = 6;

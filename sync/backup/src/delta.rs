@@ -7,12 +7,11 @@ use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::SortedMap;
 use polyfs_schema::clone::Origin;
-use polyfs_schema::ids::Fence;
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::request::{ChunkName, ChunkRead};
-use polyfs_schema::snapshot::{Era, VolumeEra};
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_transfer::snapshot::{Chunk, Content, Pending, Snapshot, SnapshotReader};
 
 use crate::baseline::KnownChunks;
 use crate::error::{Error, Result};
@@ -21,15 +20,12 @@ use crate::format::{
     Blob, CHUNK_BYTES, ChunkRecord, ChunkSource, Compressed, PAGE_BYTES, Pack, PackId, Record,
     byte_ranges,
 };
-use crate::source::{Pending, SnapshotReader, unexpected};
-use crate::walk::{Chunk, Content, Item, Walker};
+use crate::walk::{Item, Walker};
 
 /// Bounds the blobs that a restore reads for one chunk.
 pub(crate) const PATCHES_MAX: usize = 8;
 /// The items that share a round of queries for changes.
 const GROUP_ITEMS: usize = 512;
-/// What a region examines in one query.
-const QUERY_CHUNKS: usize = 256;
 /// A job ends once it has this many requests, or a chunk's worth of bytes.
 const JOB_REQUESTS: usize = 32;
 
@@ -144,7 +140,7 @@ impl<'a> Planner<'a> {
 
     fn compare(&self, items: &[Item]) -> Result<Vec<Previous>> {
         let mut previous: Vec<Previous> = vec![None; items.len()];
-        let mut queries: Vec<(ChunkName, Era, usize, &Chunk)> = Vec::new();
+        let (mut queries, mut asked) = (Vec::new(), Vec::new());
         for (index, item) in items.iter().enumerate() {
             let Item::Chunk(chunk) = item else { continue };
             let Content::Stored(origin) = &chunk.content else {
@@ -157,25 +153,17 @@ impl<'a> Planner<'a> {
                 }
                 Some((at, record)) if origin.snapshot == self.snapshot && at < self.snapshot => {
                     previous[index] = Some((record, PageMask::ALL));
-                    queries.push((name, at.era, index, chunk));
+                    queries.push((name, at.era));
+                    asked.push((index, chunk));
                 }
                 _ => {}
             }
         }
-        queries.compact_sort_by_key(|it| it.0.place());
-        let mut rest = &queries[..];
-        while let Some((.., first)) = rest.first() {
-            let chunks = rest.iter().take(QUERY_CHUNKS).map(|it| (it.0, it.1));
-            let masks = self.reader.changes(self.snapshot, chunks.collect())();
-            let masks = masks.and_then(|masks| match (1..=rest.len()).contains(&masks.len()) {
-                true => Ok(masks),
-                false => Err(unexpected()),
-            });
-            let masks = masks.map_err(|cause| Error::Source((*first.path).clone(), cause))?;
-            for (query, mask) in rest.iter().zip(&masks) {
-                previous[query.2].as_mut().expect("it was queried").1 = *mask;
-            }
-            rest = &rest[masks.len()..];
+        let masks = Snapshot::new(self.reader, self.snapshot).changes(&queries);
+        let masks =
+            masks.map_err(|(at, cause)| Error::Source((*asked[at].1.path).clone(), cause))?;
+        for ((index, _), mask) in asked.into_iter().zip(masks) {
+            previous[index].as_mut().expect("it was queried").1 = mask;
         }
         Ok(previous)
     }
@@ -241,29 +229,8 @@ impl Iterator for Planner<'_> {
 }
 
 fn start_reads(reader: &dyn SnapshotReader, chunk: &Chunk, pages: PageMask) -> Vec<Pending<Bytes>> {
-    let start = |range: std::ops::Range<u32>| -> Pending<Bytes> {
-        let origin = match &chunk.content {
-            Content::Stored(origin) => origin,
-            Content::Inline(data) => {
-                let part = data.slice(range.start as usize..range.end as usize);
-                return Box::new(|| Ok(part));
-            }
-        };
-        let read = ChunkRead {
-            chunk: origin.chunk(chunk.number),
-            fence: Fence(0),
-            offset: range.start,
-            len: range.end - range.start,
-            absent_is_hole: !origin.written,
-        };
-        let pending = reader.read(origin.snapshot, read);
-        Box::new(move || {
-            let data = pending()?;
-            let is_complete = data.len() == range.len();
-            is_complete.then_some(data).ok_or_else(unexpected)
-        })
-    };
-    byte_ranges(pages, chunk.length).map(start).collect()
+    let ranges = byte_ranges(pages, chunk.length);
+    ranges.map(|range| chunk.read(reader, range)).collect()
 }
 
 /// The pages among `pages` whose bytes in `data` are not all zeros.

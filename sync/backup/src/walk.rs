@@ -8,81 +8,27 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyfs_schema::acl::{Acl, AclKind};
 use polyfs_schema::attr::{FileKind, MODE_ALL};
-use polyfs_schema::clone::{CloneQuery, CloneReply, InodeImage, Listing, Origin};
-use polyfs_schema::old_pages::PageMask;
+use polyfs_schema::clone::{InodeImage, Listing};
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::records::Blocks;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Timestamp;
 use polyfs_transfer::EntryPath;
+use polyfs_transfer::snapshot::{
+    Chunk, FileChunks, Pending, Snapshot, SnapshotReader, unexpected, xattrs,
+};
 
 use crate::error::{Error, Result};
 use crate::exclude::Exclude;
-use crate::format::{CHUNK_BYTES, EntryKind, EntryRecord, PAGE_BYTES, Record};
-use crate::source::{Pending, SnapshotReader, unexpected};
+use crate::format::{EntryKind, EntryRecord, Record};
 use crate::table::{Table, key_of};
 
 /// The next directories whose first page is requested ahead.
 const PREFETCHED_DIRECTORIES: usize = 8;
-const PAGES_PER_CHUNK: u64 = (CHUNK_BYTES / PAGE_BYTES) as u64;
 
 pub(crate) enum Item {
     Record(Record),
     Chunk(Chunk),
-}
-
-/// A chunk whose content is still to be read.
-pub(crate) struct Chunk {
-    pub(crate) path: Arc<EntryPath>,
-    pub(crate) number: u64,
-    /// More than 0.
-    pub(crate) length: u32,
-    /// The pages that the inode counts as allocated. Others may hold data too.
-    pub(crate) allocated: PageMask,
-    pub(crate) content: Content,
-}
-
-pub(crate) enum Content {
-    Inline(Bytes),
-    Stored(Origin),
-}
-
-#[derive(Clone, Copy)]
-struct Snapshot<'a> {
-    reader: &'a dyn SnapshotReader,
-    id: VolumeEra,
-}
-
-impl Snapshot<'_> {
-    fn list(self, dir: Ino, from: Cookie) -> Pending<Listing> {
-        let snapshot = self.id;
-        let query = CloneQuery::Directory {
-            snapshot,
-            dir,
-            from,
-        };
-        let pending = self.reader.export(snapshot, query);
-        Box::new(|| match pending()? {
-            CloneReply::Directory(listing) => Ok(listing),
-            _ => Err(unexpected()),
-        })
-    }
-
-    fn inode(self, ino: Ino, from: u64) -> Pending<Box<InodeImage>> {
-        let snapshot = self.id;
-        let query = CloneQuery::Inode {
-            snapshot,
-            ino,
-            from,
-        };
-        let pending = self.reader.export(snapshot, query);
-        Box::new(|| match pending()? {
-            CloneReply::Inode(image) => Ok(image),
-            _ => Err(unexpected()),
-        })
-    }
 }
 
 fn failed(path: &EntryPath) -> impl Fn(io::Error) -> Error {
@@ -120,101 +66,13 @@ struct Child {
     image: Option<Pending<Box<InodeImage>>>,
 }
 
-/// The chunks of one file.
-struct FileChunks {
-    path: Arc<EntryPath>,
-    ino: Ino,
-    /// With the current page of the chunk map.
-    image: Box<InodeImage>,
-    /// The index of the current base, and the lowest chunk that may follow.
-    cursor: (usize, u64),
-    /// The chunks on the earlier pages.
-    mapped: u64,
-}
-
-impl FileChunks {
-    fn next(&mut self, snapshot: Snapshot<'_>) -> io::Result<Option<Chunk>> {
-        let inline = std::mem::take(&mut self.image.inline);
-        if !inline.is_empty() && self.image.inode.size > 0 {
-            let length = self.image.inode.size.min(inline.len() as u64);
-            return Ok(Some(self.chunk(0, length, Content::Inline(inline))));
-        }
-        loop {
-            let layout = &self.image.layout;
-            let Some(base) = layout.bases.get(self.cursor.0) else {
-                let bases = layout.bases.iter().map(|it| (it.first, it.end));
-                let ranges = bases.chain(layout.preallocated.iter().copied());
-                self.mapped += ranges.map(|(first, end)| end - first).sum::<u64>();
-                match layout.next {
-                    Some(from) => self.image.layout = snapshot.inode(self.ino, from)()?.layout,
-                    // A borrowed chunk whose origin is lost must not become a hole.
-                    None if self.mapped < self.image.inode.mapped => {
-                        let text = "its chunk map is incomplete; run `polyfs fsck`";
-                        return Err(io::Error::other(text));
-                    }
-                    None => return Ok(None),
-                }
-                self.cursor.0 = 0;
-                continue;
-            };
-            let number = self.cursor.1.max(base.first);
-            if number >= base.end {
-                self.cursor.0 += 1;
-                continue;
-            }
-            self.cursor.1 = number + 1;
-            let (inode, start) = (&self.image.inode, number * u64::from(CHUNK_BYTES));
-            // A pending truncation hides the rest of its chunk.
-            let cut = inode
-                .cut
-                .filter(|it| *it > start && it - start < CHUNK_BYTES.into());
-            let length = inode
-                .size
-                .min(cut.unwrap_or(u64::MAX))
-                .saturating_sub(start);
-            if length > 0 {
-                let content = Content::Stored(base.origin);
-                return Ok(Some(self.chunk(number, length, content)));
-            }
-        }
-    }
-
-    fn chunk(&self, number: u64, length: u64, content: Content) -> Chunk {
-        let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
-        let allocated = match self.image.blocks {
-            Blocks::Untracked => PageMask::ALL,
-            Blocks::Dense(count) => {
-                PageMask::of(0..small(count.saturating_sub(number * PAGES_PER_CHUNK)))
-            }
-            Blocks::Sparse(_) => {
-                let bitmaps = &self.image.layout.bitmaps;
-                let found = bitmaps.get(bitmaps.partition_point(|(last, _)| *last < number));
-                let found = found.filter(|(_, run)| run.first <= number);
-                found.map_or(PageMask::NONE, |(_, run)| PageMask::from_words(run.bitmap))
-            }
-        };
-        Chunk {
-            path: Arc::clone(&self.path),
-            number,
-            length: small(length).min(CHUNK_BYTES),
-            allocated,
-            content,
-        }
-    }
-}
-
 fn path_bytes(path: &EntryPath) -> Bytes {
     Bytes::copy_from_slice(path.as_bytes())
 }
 
 fn entry_record(path: &EntryPath, image: &InodeImage) -> EntryRecord {
     let inode = &image.inode;
-    let xattr = |(name, value): &(Vec<u8>, Bytes)| {
-        // The mode overrides three entries of the stored access ACL.
-        let acl = Acl::parse(value).filter(|_| name == AclKind::Access.xattr());
-        let value = acl.map_or_else(|| value.clone(), |it| it.with_mode(inode.mode));
-        (Bytes::copy_from_slice(name), value)
-    };
+    let xattr = |(name, value)| (Bytes::copy_from_slice(name), value);
     EntryRecord {
         path: path_bytes(path),
         kind: match inode.kind {
@@ -233,7 +91,7 @@ fn entry_record(path: &EntryPath, image: &InodeImage) -> EntryRecord {
         mtime: inode.mtime,
         ctime: inode.ctime,
         btime: inode.btime,
-        xattrs: image.xattrs.iter().map(xattr).collect(),
+        xattrs: xattrs(image).map(xattr).collect(),
     }
 }
 
@@ -258,7 +116,7 @@ impl<'a> Walker<'a> {
         exclude: &'a [Exclude],
     ) -> Self {
         Self {
-            snapshot: Snapshot { reader, id },
+            snapshot: Snapshot::new(reader, id),
             exclude,
             directories: vec![Directory::new(EntryPath::default(), id.volume.root())],
             current: None,
@@ -272,7 +130,7 @@ impl<'a> Walker<'a> {
     pub(crate) fn advance(&mut self) -> Result<Option<Item>> {
         loop {
             if let Some(file) = &mut self.file {
-                let chunk = file.next(self.snapshot).map_err(failed(&file.path))?;
+                let chunk = file.next(self.snapshot).map_err(failed(file.path()))?;
                 if let Some(chunk) = chunk {
                     return Ok(Some(Item::Chunk(chunk)));
                 }
@@ -302,13 +160,8 @@ impl<'a> Walker<'a> {
         }
         let image = image.expect("only an inode with a first name goes unrequested");
         let record = entry_record(&path, &image);
-        self.file = (image.inode.kind == FileKind::Regular).then(|| FileChunks {
-            path: Arc::new(path),
-            ino,
-            image,
-            cursor: (0, 0),
-            mapped: 0,
-        });
+        let is_file = image.inode.kind == FileKind::Regular;
+        self.file = is_file.then(|| FileChunks::new(Arc::new(path), ino, image));
         Ok(Record::Entry(record))
     }
 

@@ -13,6 +13,7 @@ mod portable;
 mod problems;
 mod recording;
 mod resume;
+pub mod snapshot;
 mod stream;
 pub mod tar;
 #[cfg(test)]
