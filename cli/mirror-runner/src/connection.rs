@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_access::snapshot;
+use polyfs_access::volume::succession;
 use polyfs_cli_support::{output, signals};
 use polyfs_client::ClientConfig;
 use polyfs_connect::client::{self, Opening};
@@ -38,6 +39,7 @@ pub struct Connection {
     access: ClusterAccess,
     config: ClientConfig,
     volume: VolumeId,
+    identity: String,
     tree: Arc<VolumeTree>,
     stopping: Arc<AtomicBool>,
 }
@@ -72,12 +74,14 @@ impl Connection {
             drop(spawner.spawn(async move { exit_fenced(&name) }))
         }));
         let volume = session.attr(session.root)?.volume;
+        let identity = executor.block_on(identity(&access, volume))?;
         let tree = Arc::new(VolumeTree::new(session)?);
         Ok(Self {
             executor,
             access,
             config,
             volume,
+            identity,
             tree,
             stopping,
         })
@@ -88,9 +92,10 @@ impl Connection {
         self.tree.clone()
     }
 
-    /// Identifies the volume's history. A restore, a clone and a recovered cluster each get a new value.
+    /// Identifies the volume's history. A restore, a clone and a recovered cluster each get a new value. A copy that has
+    /// replaced the volume shares it with the original; the generation counter shows which of them is behind.
     pub fn identity(&self) -> String {
-        identity(&self.access, self.volume)
+        self.identity.clone()
     }
 
     /// An observer that cancels its round at a signal.
@@ -189,8 +194,9 @@ impl Drop for Connection {
 }
 
 /// See [`Connection::identity`].
-pub(crate) fn identity(access: &ClusterAccess, volume: VolumeId) -> String {
-    format!("{:032x}-{}", access.cluster().0, volume.0)
+pub(crate) async fn identity(access: &ClusterAccess, volume: VolumeId) -> anyhow::Result<String> {
+    let first = succession::first_of(access, volume).await?;
+    Ok(format!("{:032x}-{}", access.cluster().0, first.0))
 }
 
 async fn open_session(opening: Opening) -> anyhow::Result<Session> {

@@ -59,7 +59,8 @@ pub(crate) fn forget(options: &MirrorConfig) -> anyhow::Result<()> {
             bail!(lock::already_running(&info));
         }
         if let (Some(target), Ok(volume)) = (&target, volume::find(&access, &key.volume).await) {
-            let state = State::locate(options, &connection::identity(&access, volume.id), target)?;
+            let identity = connection::identity(&access, volume.id).await?;
+            let state = State::locate(options, &identity, target)?;
             if state.path().exists() {
                 let _lock = state.lock()?;
                 state.clear()?;

@@ -16,6 +16,7 @@ use crate::session::if_present;
 
 const JOURNAL: &str = "journal";
 const CURSOR: &str = "cursor";
+const NAMES: &str = "volume-names";
 /// A killed runner keeps its lock until its disk writes have returned.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -126,7 +127,26 @@ impl State {
         }
     }
 
-    /// Deletes all but the lock file, which the caller must hold.
+    /// The names under which the volume has been mirrored, oldest first. The last may not have reached the target.
+    pub(crate) fn volume_names(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.0.join(NAMES)).unwrap_or_default();
+        text.lines().map(Into::into).collect()
+    }
+
+    pub(crate) fn add_volume_name(&self, name: &str) -> anyhow::Result<()> {
+        let mut names = self.volume_names();
+        if names.iter().any(|it| it == name) {
+            return Ok(());
+        }
+        names.push(name.into());
+        let temporary = self.0.join("volume-names.new");
+        fs::write(&temporary, names.join("\n"))
+            .and_then(|()| File::open(&temporary)?.sync_all())
+            .and_then(|()| fs::rename(&temporary, self.0.join(NAMES)))
+            .with_context(|| format!("cannot write {}", temporary.display()))
+    }
+
+    /// Deletes the journal and the cursor. The caller must hold the lock.
     pub(crate) fn clear(&self) -> anyhow::Result<()> {
         for file in [JOURNAL, CURSOR].map(|name| self.0.join(name)) {
             if_present(fs::remove_file(&file))

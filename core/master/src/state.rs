@@ -10,6 +10,7 @@ pub mod hosts;
 mod level;
 mod nodes;
 mod pools;
+mod renames;
 pub mod retention;
 mod snapshots;
 mod successors;
@@ -412,8 +413,10 @@ impl MasterState {
             return Reply::Dissolved(other);
         }
         let checked = retention::check(self, &entry).and(pools::check(self, &entry));
-        let adoption = match checked.and(writers::adoption(self, &entry)) {
-            Ok(adoption) => adoption,
+        let checked = checked.and(writers::adoption(self, &entry));
+        let checked = checked.and_then(|it| Ok((it, renames::check(self, &entry)?)));
+        let (adoption, previous_name) = match checked {
+            Ok(found) => found,
             Err(error) => return Reply::VolumeChanged(Err(error)),
         };
         let is_mounted = |id| {
@@ -443,7 +446,8 @@ impl MasterState {
                     );
                 }
             }
-            if let Some(action) = outcome.event {
+            let renamed = previous_name.map(|it| renames::finish(self, it, &record.name));
+            if let Some(action) = renamed.or(outcome.event) {
                 self.record_admin_event(&action);
             }
             (id, record)

@@ -231,12 +231,23 @@ pub struct ImportSeal {
 /// The master's record of a volume that began as a clone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloneRecord {
-    /// The snapshot that it was cloned from.
+    /// The snapshot that it was cloned from. See also [`Self::continues`].
     pub origin: VolumeEra,
     /// For a restore: the first volume that had the name.
     pub restores: Option<VolumeId>,
     /// Its tree is complete and closed to imports.
     pub is_copied: bool,
+}
+
+impl CloneRecord {
+    /// The era in the origin of a copy that has replaced a volume with its final state. No snapshot has it. Level 10.
+    pub const FINAL_ERA: Era = Era(u64::MAX);
+
+    /// The volume whose history this one continues without a change, through one copy or several.
+    #[must_use]
+    pub fn continues(&self) -> Option<VolumeId> {
+        (self.origin.era == Self::FINAL_ERA).then_some(self.origin.volume)
+    }
 }
 
 /// The arguments of [`CloneEntry::Create`].

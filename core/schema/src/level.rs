@@ -110,6 +110,10 @@ impl Level {
     pub const ROOT_SNAPSHOT_DIR: Self = Self(10);
     /// A volume has a timeout, which its mounts follow.
     pub const VOLUME_TIMEOUTS: Self = Self(10);
+    /// An unmounted volume can be renamed.
+    pub const VOLUME_RENAMES: Self = Self(10);
+    /// The master records that a copy continues the history of the volume that it has replaced.
+    pub const COPY_HISTORY: Self = Self(10);
     /// An admin command marks an unreachable node dead.
     pub const MARK_DEAD: Self = Self(10);
     /// The master sends health reasons and refusals as codes with fields.

@@ -157,7 +157,7 @@ pub enum VolumeChange {
     SetQuota(Quota),
     /// Frees the name and keeps the data.
     Remove,
-    /// Brings a removed volume back under this name.
+    /// Brings a removed volume back under this name, or renames a ready one.
     Restore(String),
     /// Starts deleting the data.
     Purge,

@@ -6,12 +6,23 @@ use crate::{Error, Options, Remote, Upload, printable, tree::control_dir};
 
 const SUFFIX: &str = ".volume";
 
+fn file_name(volume: &str) -> Vec<u8> {
+    format!("{volume:.240}{SUFFIX}").into_bytes()
+}
+
+/// Whether a target can be reached, and is the mirror of a volume with this name.
+pub fn is_claimed_by(target: &dyn Remote, volume: &str) -> bool {
+    let found = target.begin().and_then(|()| list(target));
+    target.end();
+    found.is_ok_and(|it| it.contains(&file_name(volume)))
+}
+
 /// Claims a target that has an identity, or only checks it in a dry run.
 pub(crate) fn ensure(target: &dyn Remote, options: &Options) -> Result<(), Error> {
     let Some(volume) = &options.volume else {
         return Ok(());
     };
-    let own = format!("{volume:.240}{SUFFIX}").into_bytes();
+    let own = file_name(volume);
     let found = list(target).map_err(Error::Unavailable)?;
     match found.iter().find(|name| **name != own) {
         Some(other) if !options.take_over => Err(Error::Claimed(printable(

@@ -1,5 +1,6 @@
 //! Ties the catalog of snapshots to the master's volumes and sessions.
 
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError, Trim};
 use polyfs_schema::volume::Phase;
@@ -7,6 +8,7 @@ use polyfs_schema::volume::Phase;
 use super::MasterState;
 use crate::entry::Reply;
 use crate::events::Topic;
+use crate::volume::staged::SNAPSHOT_PREFIX;
 
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
     if let SnapshotEntry::Trim(trim) = &entry {
@@ -24,11 +26,14 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
         }
         state.header.wrote = true;
     } else if let SnapshotEntry::Remove(id) = entry {
-        // Retention would crowd all other events out.
+        // Retention, or a live copy, would crowd all other events out.
         let named = state
             .snapshots
             .get(id)
-            .filter(|it| !it.is_temporary && it.interval().is_none());
+            .filter(|it| !it.is_temporary && it.interval().is_none())
+            .filter(|it| {
+                state.level < Level::COPY_HISTORY || !it.name.starts_with(SNAPSHOT_PREFIX)
+            });
         removed =
             named
                 .zip(state.catalog.get(id.volume))

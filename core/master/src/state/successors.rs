@@ -84,10 +84,56 @@ pub(super) fn writer_admitted(state: &mut MasterState, volume: VolumeId) {
 
 /// Makes a successor an ordinary volume, and drops its provisional name.
 pub(super) fn finish(state: &mut MasterState, id: VolumeId) {
-    let clone = CloneRecord {
-        is_copied: true,
-        ..state.catalog.clones()[&id]
-    };
+    let clones = state.catalog.clones();
+    let mut clone = clones[&id];
+    clone.is_copied = true;
+    if state.level >= Level::COPY_HISTORY {
+        let first = clones.get(&clone.origin.volume);
+        let first = first.and_then(CloneRecord::continues);
+        clone.origin = VolumeEra {
+            volume: first.unwrap_or(clone.origin.volume),
+            era: CloneRecord::FINAL_ERA,
+        };
+    }
     state.catalog.insert_clone(id, clone);
     state.volumes.retain(|_, it| it.id != id);
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::volume::{CloneEntry, VolumeChange, VolumeEntry, VolumeRecord};
+
+    use super::super::tests::bootstrapped;
+    use super::*;
+    use crate::entry::Entry;
+
+    /// Replaces `default` by a copy. Returns the volume whose history that continues.
+    fn copy(state: &mut MasterState) -> Option<VolumeId> {
+        let VolumeRecord {
+            name, quota, root, ..
+        } = VolumeRecord::plain("staged".into());
+        state.apply(Entry::Volume(VolumeEntry::Create { name, quota, root }));
+        let (old, new) = (state.volumes["default"].id, state.header.last_volume);
+        state.apply(Entry::Volume(VolumeEntry::Change {
+            id: new,
+            revision: 1,
+            change: VolumeChange::Activate,
+        }));
+        state.apply(Entry::Clone(CloneEntry::Succeed { old, new }));
+        assert_eq!(state.catalog.clones()[&new].continues(), None);
+        let revision = state.catalog.get(old).unwrap().revision;
+        state.apply(Entry::Clone(CloneEntry::Replace { old, revision, new }));
+        assert_eq!(state.volumes["default"].id, new);
+        state.catalog.clones()[&new].continues()
+    }
+
+    #[test]
+    fn a_series_of_copies_continues_the_history_of_its_first_volume() {
+        let state = &mut bootstrapped();
+        state.level = Level::VOLUME_COPIES;
+        assert_eq!(copy(state), None);
+        let first = state.volumes["default"].id;
+        state.level = Level::COPY_HISTORY;
+        assert_eq!([copy(state), copy(state)], [Some(first); 2]);
+    }
 }

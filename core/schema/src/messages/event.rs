@@ -57,6 +57,7 @@ messages! {
         VolumeCopied { volume: Name, previous: Name } = "volume_copied",
             "volume {volume} was copied into a pool; the original is volume {previous}";
         PolicyChanged { volume: Name } = "policy_changed", "volume {volume} has a new placement policy";
+        VolumeRenamed { volume: Name, previous: Name } = "volume_renamed", "volume {previous} was renamed to {volume}";
     }
 }
 

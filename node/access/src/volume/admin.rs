@@ -364,6 +364,19 @@ pub async fn restore<R: Runtime>(
     change(access, &volume, VolumeChange::Restore(new_name.into())).await
 }
 
+/// Renames an unmounted volume.
+///
+/// # Errors
+/// As [`set_quota`], and when the volume is mounted or is `default`, or the name is taken. Below feature level 10, the master
+/// checks only the name.
+pub async fn rename<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    name: &str,
+) -> Result<VolumeInfo, VolumeError> {
+    change(access, volume, VolumeChange::Restore(name.into())).await
+}
+
 async fn named<R: Runtime>(access: &Access<R>, name: &str) -> Result<Vec<VolumeInfo>, VolumeError> {
     if name.contains('+') {
         let mut all = list(access).await?;

@@ -60,9 +60,22 @@ pub async fn discard_abandoned<R: Runtime>(
     name: &str,
     on_wait: &(dyn Fn(&VolumeInfo) + Sync),
 ) -> Result<(), VolumeError> {
+    discard_others(access, name, None, on_wait).await
+}
+
+/// [`discard_abandoned`], which spares the staged volume named `kept`.
+///
+/// # Errors
+/// As [`discard_abandoned`].
+pub async fn discard_others<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    kept: Option<&str>,
+    on_wait: &(dyn Fn(&VolumeInfo) + Sync),
+) -> Result<(), VolumeError> {
     let stem = stem(name);
     for volume in admin::list(access).await? {
-        if staged_for(&volume.record) == Some(&stem) {
+        if staged_for(&volume.record) == Some(&stem) && kept != Some(&volume.record.name) {
             if !volume.mounts.is_empty() {
                 on_wait(&volume);
             }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::SESSION_TERM;
-use polyfs_schema::volume::{CloneEntry, VolumeError, VolumeInfo};
+use polyfs_schema::volume::{CloneEntry, CloneRecord, VolumeError, VolumeInfo};
 
-use super::clones::{CloneError, propose};
+use super::clones::{CloneError, propose, records};
 use crate::Access;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,4 +46,20 @@ pub async fn finish<R: Runtime>(
 ) -> Result<VolumeInfo, CloneError> {
     let (old, revision) = (original.id, original.record.revision);
     propose(access, CloneEntry::Replace { old, revision, new }).await
+}
+
+/// The volume whose history `id` continues through copies, or else `id` itself.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn first_of<R: Runtime>(
+    access: &Access<R>,
+    id: VolumeId,
+) -> Result<VolumeId, CloneError> {
+    // Every copy has a pool.
+    if id.pool().is_none() {
+        return Ok(id);
+    }
+    let all = records(access).await?;
+    Ok(all.get(&id).and_then(CloneRecord::continues).unwrap_or(id))
 }
