@@ -4,6 +4,7 @@
 
 mod reader;
 mod session;
+mod update;
 mod writer;
 
 use std::io;
@@ -13,6 +14,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::volume::VolumeOptions;
 
 use self::session::Session;
+pub use self::update::{Progress, Updater};
 use crate::extract::Extractor;
 use crate::resume::Marker;
 use crate::walk::Walker;

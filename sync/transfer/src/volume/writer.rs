@@ -14,7 +14,7 @@ use crate::extract::Filesystem;
 use crate::{Entry, Kind, Metadata};
 
 pub(super) struct Destination {
-    session: Session,
+    pub(super) session: Session,
     options: VolumeOptions,
     /// The root's initial user and group. Directories without an entry keep them.
     owner: (u32, u32),
@@ -36,7 +36,7 @@ impl Destination {
         Ok(self.session.attr(Call::GetAttr { ino })?.size == 0)
     }
 
-    const fn new_inode(&self, kind: FileKind, mode: u16) -> NewInode {
+    pub(super) const fn new_inode(&self, kind: FileKind, mode: u16) -> NewInode {
         NewInode {
             kind,
             mode,
@@ -47,13 +47,13 @@ impl Destination {
         }
     }
 
-    fn make(&self, dir: Ino, name: &[u8], new: NewInode) -> io::Result<Ino> {
+    pub(super) fn make(&self, dir: Ino, name: &[u8], new: NewInode) -> io::Result<Ino> {
         let name = name.to_vec();
         Ok(self.session.attr(Call::Make { dir, name, new })?.ino)
     }
 
     /// A change of owner removes file capabilities, so extended attributes come last.
-    fn apply(&self, ino: Ino, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
+    pub(super) fn apply(&self, ino: Ino, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
         // As for chown(2), -1 leaves the owner as it is. A set-ID bit was not meant for that owner.
         let [uid, gid] = [metadata.uid, metadata.gid].map(|id| (id != u32::MAX).then_some(id));
         let unowned = uid.map_or(0o4000, |_| 0) | gid.map_or(0o2000, |_| 0);
@@ -97,7 +97,7 @@ impl Destination {
         root
     }
 
-    fn fsync(&self, ino: Ino, handle: Option<Handle>) -> io::Result<()> {
+    pub(super) fn fsync(&self, ino: Ino, handle: Option<Handle>) -> io::Result<()> {
         let call = Call::Sync {
             ino,
             handle,
