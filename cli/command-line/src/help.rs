@@ -55,7 +55,8 @@ polyfs volume create scratch --replicas 1
 polyfs volume list
 polyfs volume set uploads --size 20G
 polyfs volume clone db@before-upgrade db-test
-polyfs volume copy uploads --replicas all
+polyfs volume copy uploads --replicas all --live
+polyfs volume rename uploads media
 polyfs volume export db db.tar
 polyfs volume import db-copy db.tar
 polyfs volume remove db-test

@@ -48,9 +48,13 @@ pub struct CopyVolume {
     /// The volume as it is now, or one of its snapshots.
     #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::any_source)]
     pub source: (String, Option<String>),
-    /// The name of the copy [default: that of the volume, which must be unmounted and is kept under another name].
+    /// The name of the copy [default: that of the volume, which is kept under another name].
     #[arg(value_name = "NEW", value_parser = volume_options::name)]
     pub name: Option<String>,
+    /// Copy the volume while it is mounted, wait until you unmount it, and then replace it within seconds. Without this or
+    /// NEW, a mounted volume is refused.
+    #[arg(long, conflicts_with = "name")]
+    pub live: bool,
     #[command(flatten)]
     pub common: CommonOptions,
     #[command(flatten)]

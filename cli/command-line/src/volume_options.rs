@@ -82,6 +82,9 @@ pub enum VolumeCommand {
     },
     /// Copy a volume's files and options into a policy: --replicas, --disks or --local.
     Copy(CopyVolume),
+    /// Give an unmounted volume another name. It keeps its files, options and snapshots.
+    #[command(visible_alias = "mv")]
+    Rename(Rename),
 }
 
 impl VolumeCommand {
@@ -147,6 +150,19 @@ impl Create {
             mode: self.mode,
         }
     }
+}
+
+/// `polyfs volume rename`.
+#[derive(Args, Debug)]
+pub struct Rename {
+    #[command(flatten)]
+    pub target: Target,
+    /// Its new name.
+    #[arg(value_name = "NEW", value_parser = name)]
+    pub new_name: String,
+    /// Rename it although tokens, a Docker service or Kubernetes need the old name.
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// `polyfs volume clone`.

@@ -4,7 +4,7 @@ mod browse;
 mod create;
 mod key;
 mod maintain;
-mod reader;
+pub(crate) mod reader;
 mod restore;
 mod restore_all;
 mod schedule;

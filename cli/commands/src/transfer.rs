@@ -126,15 +126,17 @@ fn copy(source: &mut dyn Source, sink: &mut dyn Sink, bar: &ProgressBar) -> anyh
             bar.set_position(totals.bytes);
         }
     };
-    polyfs_transfer::copy(source, sink, &show).map_err(|error| {
-        let (code, advice) = match error.of_volume() {
-            Some(FsError::Io) => ("unavailable", "; run `polyfs status` for the cause"),
-            Some(FsError::QuotaExceeded) => ("refused", "; raise --size or --files"),
-            Some(FsError::NoSpace) => ("refused", "; `polyfs status` shows the free space"),
-            _ => ("refused", ""),
-        };
-        failure(code, format!("{error}{advice}"))
-    })
+    polyfs_transfer::copy(source, sink, &show).map_err(|error| copy_failure(&error))
+}
+
+fn copy_failure(error: &polyfs_transfer::Error) -> anyhow::Error {
+    let (code, advice) = match error.of_volume() {
+        Some(FsError::Io) => ("unavailable", "; run `polyfs status` for the cause"),
+        Some(FsError::QuotaExceeded) => ("refused", "; raise --size or --files"),
+        Some(FsError::NoSpace) => ("refused", "; `polyfs status` shows the free space"),
+        _ => ("refused", ""),
+    };
+    failure(code, format!("{error}{advice}"))
 }
 
 fn describe(totals: Totals) -> String {

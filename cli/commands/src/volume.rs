@@ -2,7 +2,9 @@
 
 pub(crate) mod arguments;
 pub(crate) mod creation;
+mod error_code;
 pub(crate) mod recreated;
+mod rename;
 pub(crate) mod services;
 mod status;
 
@@ -10,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_access::volume;
-use polyfs_access::volume::clones::{self, CloneError, Progress};
+use polyfs_access::volume::clones::{self, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_cli_support::format::utc;
@@ -20,11 +22,10 @@ use polyfs_command_line::CommonOptions;
 use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_command_line::snapshot_flags::{SnapshotFlags, Visibility};
 use polyfs_command_line::volume_options::{
-    CloneVolume, Create, ErasureAfter, Modes, VolumeCommand, bare_name,
+    CloneVolume, Create, ErasureAfter, Modes, Rename, VolumeCommand, bare_name,
 };
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
-use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
@@ -35,6 +36,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::creation::{clone, create};
+pub(crate) use self::error_code::code;
 pub(crate) use self::status::status_text;
 use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
@@ -198,6 +200,7 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
             common
         }
         VolumeCommand::Create(Create { target, .. })
+        | VolumeCommand::Rename(Rename { target, .. })
         | VolumeCommand::Show { target }
         | VolumeCommand::Set { target, .. }
         | VolumeCommand::Remove { target, .. }
@@ -286,8 +289,11 @@ async fn execute(
         }
         VolumeCommand::Remove { target, now } => {
             services::check(access, &target.name).await?;
-            volume::remove(access, &target.name, *now).await?
+            let removed = volume::remove(access, &target.name, *now).await?;
+            volume_copy::release_snapshots(access, &removed).await;
+            removed
         }
+        VolumeCommand::Rename(options) => rename::rename(access, options).await?,
         VolumeCommand::Restore { target, new_name } => {
             volume::restore(
                 access,
@@ -434,44 +440,6 @@ pub(crate) fn progress_bar(common: &CommonOptions) -> impl Fn(Progress) + Sync +
     move |progress: Progress| {
         bar.set_length(progress.total);
         bar.set_position(progress.done);
-    }
-}
-
-pub(crate) fn code(error: &anyhow::Error) -> &'static str {
-    if let Some(failure) = error.downcast_ref::<Failure>() {
-        return failure.code;
-    }
-    match error.downcast_ref() {
-        Some(ErasureError::Volume(error)) => return volume_code(Some(error)),
-        Some(_) => return "refused",
-        None => {}
-    }
-    match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(CloneError::Snapshot(error)), _) | (_, Some(error)) => snapshot_code(error),
-        (Some(CloneError::Volume(error)), _) => volume_code(Some(error)),
-        (Some(CloneError::Mounted(..)), _) => "mounted",
-        (Some(CloneError::Exists(_)), _) => "exists",
-        (Some(CloneError::Stalled(_)) | None, None) => volume_code(error.downcast_ref()),
-    }
-}
-
-const fn snapshot_code(error: &SnapshotError) -> &'static str {
-    match error {
-        SnapshotError::NotFound(_) | SnapshotError::NoVolume => "not_found",
-        SnapshotError::InUse { .. } => "mounted",
-        SnapshotError::Exists(_) => "exists",
-        SnapshotError::Unavailable | SnapshotError::Unresponsive(_) => "unavailable",
-        _ => "refused",
-    }
-}
-
-const fn volume_code(error: Option<&VolumeError>) -> &'static str {
-    match error {
-        Some(VolumeError::NotFound(_)) => "not_found",
-        Some(VolumeError::Mounted { .. } | VolumeError::SeveralWriters { .. }) => "mounted",
-        Some(VolumeError::Exists(_) | VolumeError::NameTaken(_)) => "exists",
-        Some(VolumeError::Unavailable) | None => "unavailable",
-        Some(_) => "refused",
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lets a backup's threads query the cluster.
+//! Lets the threads of a backup or a copy query the cluster.
 
 use std::io;
 use std::sync::mpsc::sync_channel;
@@ -15,14 +15,14 @@ use polyfs_schema::request::{
 };
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
-pub(super) struct ClusterReader(pub(super) SnapshotQueries);
+pub(crate) struct ClusterReader(pub(crate) SnapshotQueries);
 
 fn explain(error: FsError) -> io::Error {
     io::Error::other(match error {
         FsError::Io => {
             "its data is lost or damaged; run `polyfs fsck`, and delete or rewrite the file".into()
         }
-        FsError::Stale => "the backup's snapshot was removed; run the command again".into(),
+        FsError::Stale => "its snapshot was removed; run the command again".into(),
         error => format!("{error}; run `polyfs fsck`"),
     })
 }

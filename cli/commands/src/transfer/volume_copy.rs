@@ -1,30 +1,59 @@
-//! `polyfs volume copy`: copies a snapshot into a staged volume with a pool, which then gets a new name or the original's.
+//! `polyfs volume copy`: copies snapshots into a staged volume with a pool, which then gets a new name or the original's.
 
-use std::time::Duration;
+mod passes;
+mod staged;
 
-use polyfs_access::snapshot;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use polyfs_access::mirrors;
 use polyfs_access::volume::clones::CloneError;
-use polyfs_access::volume::history::{self, Found};
-use polyfs_access::volume::{self, policy, staging, succession};
+use polyfs_access::volume::{self, history, policy, staging, succession};
 use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::transfer_options::CopyVolume;
-use polyfs_connect::client;
 use polyfs_master::volume::original_name;
-use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
+use polyfs_schema::mirror::{MirrorReply, MirrorRequest};
 use polyfs_schema::pool::{Policy, Replicas};
-use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};
 use polyfs_transfer::Totals;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
-use super::{Session, copy, describe, failure, on_thread, outage, progress_bar};
+use self::passes::{Passes, Plan};
+pub(crate) use self::staged::release_snapshots;
+use super::{describe, failure, outage};
 use crate::backup::volume_options;
 use crate::cluster::{self, ClusterAccess};
 use crate::volume::{Settings, report, to_row};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A live copy asks for the unmount once a pass is this short, or is not much shorter than the one before.
+const SHORT_PASS: Duration = Duration::from_secs(5);
+/// The pause between the passes that follow. Each costs the source a snapshot and a walk of its tree.
+const BUSY_PAUSE: Duration = Duration::from_secs(3);
+/// The same after a pass that has written less than [`BUSY_BYTES`].
+const IDLE_PAUSE: Duration = Duration::from_secs(30);
+const BUSY_BYTES: u64 = 1 << 20;
+
+/// An error that would recur if the copy were resumed, or that leaves the cluster full.
+#[derive(Debug)]
+struct Spoiled(anyhow::Error);
+
+impl fmt::Display for Spoiled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for Spoiled {}
+
+/// Logs a point from which a killed copy resumes.
+fn step(name: &'static str) {
+    polyfs_log::debug!(name, "copy step");
+}
 
 /// Runs the command and prints its result.
 pub(crate) fn run(options: &CopyVolume) -> anyhow::Result<()> {
@@ -40,137 +69,200 @@ async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
     }
     let source = &volume::find(access, &options.source.0).await?;
     let named = match &options.source.1 {
-        Some(snapshot) => Some(history::find(access, source, snapshot).await?),
+        Some(snapshot) => Some(history::find(access, source, snapshot).await?.snapshot),
         None => None,
     };
-    outage::check(
-        access,
-        named.as_ref().map_or(source.id, |it| it.snapshot.id.volume),
-    )
-    .await?;
-    let staged = &stage(access, source, options).await?;
-    let mut job = Job {
+    let plan = &Plan {
         access,
         source,
-        staged,
+        named,
         is_json: options.common.json,
+        is_live: options.live,
+    };
+    outage::check(access, plan.holder()).await?;
+    let (staged, passes) = stage(plan, options).await?;
+    let mut job = Job {
+        plan,
+        staged,
+        has_begun: passes.has_begun(),
+        passes: Some(passes),
+        totals: Totals::default(),
+        written: 0,
         signals: signals::listen()?,
     };
     let result = match &options.name {
-        Some(name) => job.copy_beside(named, name).await,
+        Some(name) => job.copy_beside(name).await,
         None => job.copy_in_place().await,
     };
-    if result.is_err() && staging::discard(access, staged).await.is_err() {
-        let staged = &staged.record.name;
-        output::notice(&format!(
-            "warning: the next attempt deletes the incomplete copy; so does `polyfs volume remove {staged} --now`"
-        ));
-    }
-    let (totals, new) = result?;
+    let new = job.end(result).await?;
     let previous = options
         .name
         .is_none()
         .then(|| original_name(&new.record.name, source.id));
-    let mut text = format!(
-        "copied {} into volume {}",
-        describe(totals),
-        new.record.name
-    );
+    let (totals, name) = (job.totals, &new.record.name);
+    let mut text = format!("copied {} into volume {name}", describe(totals));
     if let Some(previous) = &previous {
         text += &format!(
             "; the original and its snapshots are now volume {previous}. Remove that when you need neither"
         );
     }
-    let volume = to_row(&new, &Settings::fetch(access).await?);
-    let json = json!({ "done": true, "volume": volume, "previous": previous, "entries": totals.entries, "bytes": totals.bytes });
+    let json = json!({
+        "done": true,
+        "volume": to_row(&new, &Settings::fetch(access).await?),
+        "previous": previous,
+        "entries": totals.entries,
+        "bytes": totals.bytes,
+        "written_bytes": job.written,
+    });
     Ok((json, text))
 }
 
-/// Creates the volume to fill. It has no quota yet, which the source may have exceeded.
-async fn stage(
-    access: &ClusterAccess,
-    source: &VolumeInfo,
+/// Opens the staged volume of an earlier attempt, or a new one.
+async fn stage<'a>(
+    plan: &'a Plan<'a>,
     options: &CopyVolume,
-) -> anyhow::Result<VolumeInfo> {
-    let name = options.name.as_ref().unwrap_or(&source.record.name);
-    let on_wait =
-        |_: &VolumeInfo| output::notice("waiting for the session of an earlier copy to expire");
-    match staging::discard_abandoned(access, name, &on_wait).await {
-        Err(VolumeError::Exists(_)) if options.name.is_none() => {}
-        Err(VolumeError::Exists(_)) => {
-            let text = format!(
-                "volume {name} already exists; choose another name, or give none to replace the source"
-            );
-            return Err(failure("exists", text));
-        }
-        Err(VolumeError::Mounted { hosts, .. }) => {
-            let text = format!(
-                "another copy to volume {name} is running on {}",
-                hosts.join(", ")
-            );
-            return Err(failure("mounted", text));
-        }
-        result => result?,
-    }
-    let (kept, extras) = volume_options::read(access, source).await?;
+) -> anyhow::Result<(VolumeInfo, Passes<'a>)> {
+    let (access, name) = (plan.access, options.name.as_ref());
+    let (kept, extras) = volume_options::read(access, plan.source).await?;
     let default = Policy::new(
         Replicas::Default,
         None,
         kept.settings.has(Setting::Exclusive),
     );
     let wanted = options.policy.over(extras.policy.unwrap_or(default));
-    crate::policy::check(name, &wanted)?;
-    let root = VolumeOptions {
-        uid: Some(extras.uid),
-        gid: Some(extras.gid),
-        mode: Some(extras.mode),
-        ..VolumeOptions::default()
-    };
-    let name = staging::staged_name(name, access.runtime().random());
-    let choices = [(Setting::DeferredMetadata, true)];
-    let staged = policy::create(access, &name, &root, &choices, Some(&wanted)).await?;
-    if staged.id.pool().is_none() {
-        staging::discard(access, &staged).await?;
-        return Err(VolumeError::TooManyPools.into());
+    let (name, is_in_place) = (name.unwrap_or(&plan.source.record.name), name.is_none());
+    for _ in 0..2 {
+        let staged = staged::find_or_create(plan, name, is_in_place, &wanted).await?;
+        let Some(passes) = Passes::open(plan, &staged).await? else {
+            output::notice("the incomplete copy cannot be resumed; starting again");
+            staging::discard(access, &staged).await?;
+            continue;
+        };
+        if policy::get(access, staged.id).await?.as_ref() != Some(&wanted)
+            && let Err(error) = policy::set(access, &staged, wanted.clone()).await
+        {
+            passes.close().await;
+            return Err(error.into());
+        }
+        if passes.has_begun() {
+            output::notice("resuming the incomplete copy");
+        }
+        crate::policy::warn(access, Some(&wanted)).await;
+        step("staged");
+        return Ok((staged, passes));
     }
-    crate::policy::warn(access, Some(&wanted)).await;
-    Ok(staged)
+    Err(VolumeError::Conflict(name.clone()).into())
 }
 
 struct Job<'a> {
-    access: &'a ClusterAccess,
-    source: &'a VolumeInfo,
-    staged: &'a VolumeInfo,
-    is_json: bool,
+    plan: &'a Plan<'a>,
+    staged: VolumeInfo,
+    /// `None` while the staged volume has no session.
+    passes: Option<Passes<'a>>,
+    /// These three cover the sessions that have been closed.
+    has_begun: bool,
+    totals: Totals,
+    written: u64,
     signals: ShutdownSignals,
 }
 
+/// Abandons `work` at a signal.
+async fn interruptible<T>(
+    signals: &mut ShutdownSignals,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        () = signals.wait() => Err(failure("refused", "interrupted; the volume is unchanged")),
+        result = work => result,
+    }
+}
+
 impl Job<'_> {
-    async fn copy_beside(
-        &mut self,
-        named: Option<Found>,
-        name: &str,
-    ) -> anyhow::Result<(Totals, VolumeInfo)> {
-        let (access, source) = (self.access, self.source);
+    async fn close(&mut self) {
+        if let Some(passes) = self.passes.take() {
+            (self.has_begun, self.totals) = (passes.has_begun(), passes.totals);
+            self.written += passes.written;
+            passes.close().await;
+        }
+    }
+
+    /// Keeps an incomplete copy only if it can be resumed.
+    async fn end(&mut self, result: anyhow::Result<VolumeInfo>) -> anyhow::Result<VolumeInfo> {
+        self.close().await;
+        let (access, name) = (self.plan.access, &self.staged.record.name);
+        if let Err(error) = &result {
+            let cancel = format!("`polyfs volume remove {name} --now`");
+            if self.has_begun && !error.is::<Spoiled>() {
+                output::notice(&format!(
+                    "run the command again to resume the copy, or delete it with {cancel}"
+                ));
+                return result;
+            } else if staging::discard(access, &self.staged).await.is_err() {
+                output::notice(&format!(
+                    "warning: delete the incomplete copy with {cancel}"
+                ));
+                return result.map_err(unwrap_spoiled);
+            }
+        }
+        staged::remove_unused_snapshots(access, self.plan.source.id).await;
+        result.map_err(unwrap_spoiled)
+    }
+
+    /// The session stays open until the copy has its name, so that no second command can resume it meanwhile.
+    async fn copy_beside(&mut self, name: &str) -> anyhow::Result<VolumeInfo> {
+        let Plan { access, source, .. } = *self.plan;
         let from = &source.record.name;
-        if named.is_none() && !source.mounts.is_empty() {
+        if self.plan.named.is_none() && !source.mounts.is_empty() {
             output::notice(&format!(
                 "warning: volume {from} is mounted; the copy will lack what is written from now on"
             ));
         }
         let (kept, extras) = volume_options::read(access, source).await?;
-        let totals = self.fill(named, None).await?;
-        volume_options::apply(access, self.staged, from, &kept, &extras).await?;
-        Ok((totals, staging::publish(access, self.staged, name).await?))
+        let passes = self.passes.as_mut().expect("a job begins with a session");
+        interruptible(&mut self.signals, passes.catch_up()).await?;
+        passes.seal().await?;
+        let publish = async {
+            volume_options::apply(access, &self.staged, from, &kept, &extras).await?;
+            anyhow::Ok(staging::publish(access, &self.staged, name).await?)
+        };
+        let mut new = publish.await.map_err(Spoiled)?;
+        step("published");
+        new.mounts.clear();
+        Ok(new)
     }
 
-    async fn copy_in_place(&mut self) -> anyhow::Result<(Totals, VolumeInfo)> {
-        let (access, new) = (self.access, self.staged.id);
-        let original = succession::begin(access, self.source.id, new).await?;
-        let totals = self.fill(None, Some(&original)).await?;
+    async fn copy_in_place(&mut self) -> anyhow::Result<VolumeInfo> {
+        let (plan, new) = (self.plan, self.staged.id);
+        warn_of_mirrors(plan.access, &plan.source.record.name).await;
+        loop {
+            if self.passes.is_none() {
+                self.passes = Passes::open(plan, &self.staged).await?;
+            }
+            let passes = self.passes.as_mut().ok_or_else(|| outdated(plan.source))?;
+            let original = interruptible(&mut self.signals, last_pass(plan, passes, new)).await?;
+            passes.seal().await?;
+            self.close().await;
+            step("session closed");
+            if let Some(new) = self.replace(&original).await? {
+                step("replaced");
+                return Ok(new);
+            }
+            if !plan.is_live || current(plan).await?.record == original.record {
+                return Err(outdated(&original));
+            }
+            output::notice(&format!(
+                "volume {} was mounted or changed before the copy could replace it; continuing",
+                original.record.name
+            ));
+        }
+    }
+
+    /// `None` if the master refuses, because the original has changed.
+    async fn replace(&mut self, original: &VolumeInfo) -> anyhow::Result<Option<VolumeInfo>> {
         let mut shown = Vec::new();
         loop {
-            match succession::finish(access, &original, new).await {
+            match succession::finish(self.plan.access, original, self.staged.id).await {
                 Err(CloneError::Mounted(name, hosts)) if hosts != shown && !hosts.is_empty() => {
                     output::notice(&format!(
                         "waiting for the readers of volume {name} on {} to unmount it",
@@ -179,90 +271,103 @@ impl Job<'_> {
                     shown = hosts;
                 }
                 Err(CloneError::Mounted(..)) => {}
-                Err(CloneError::Volume(VolumeError::Conflict(_))) => {
-                    return Err(outdated(&original));
-                }
-                result => return Ok((totals, result?)),
+                Err(CloneError::Volume(VolumeError::Conflict(_))) => return Ok(None),
+                result => return Ok(Some(result?)),
             }
-            tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-                () = self.signals.wait() => return Err(failure("refused", "interrupted; the volume is unchanged")),
-            }
+            let pause = async {
+                sleep(POLL_INTERVAL).await;
+                Ok(())
+            };
+            interruptible(&mut self.signals, pause).await?;
         }
     }
+}
 
-    /// Copies the `named` snapshot or a temporary one. It gives up when `original` changes.
-    async fn fill(
-        &mut self,
-        named: Option<Found>,
-        original: Option<&VolumeInfo>,
-    ) -> anyhow::Result<Totals> {
-        let access = self.access;
-        let found = match named {
-            Some(found) => found,
-            None => Found {
-                volume: self.source.record.name.clone(),
-                snapshot: snapshot::create_temporary(access, self.source.id).await?,
-            },
-        };
-        let config = Session::config(&found.volume, true);
-        let from = Session::open(client::open_snapshot(
-            access.clone(),
-            config,
-            found.snapshot.name,
-        ))
-        .await?;
-        let result = self
-            .fill_from(&from, found.snapshot.id.volume, original)
-            .await;
-        from.close().await;
-        if found.snapshot.is_temporary {
-            // If this fails, the master removes the snapshot once it is unused.
-            drop(snapshot::remove(access, found.snapshot.id).await);
+fn unwrap_spoiled(error: anyhow::Error) -> anyhow::Error {
+    error
+        .downcast()
+        .map_or_else(|other| other, |Spoiled(cause)| cause)
+}
+
+/// Registers the successor once the source is unmounted, and copies the final state. Returns the source as registered.
+async fn last_pass(
+    plan: &Plan<'_>,
+    passes: &mut Passes<'_>,
+    new: VolumeId,
+) -> anyhow::Result<VolumeInfo> {
+    let original = loop {
+        if plan.is_live {
+            follow(plan, passes).await?;
         }
-        result
+        match succession::begin(plan.access, plan.source.id, new).await {
+            Err(CloneError::Mounted(..)) if plan.is_live => sleep(POLL_INTERVAL).await,
+            Err(error @ CloneError::Mounted(..)) => {
+                let text = format!("{error}, or add --live to copy it while it is in use");
+                return Err(failure("mounted", text));
+            }
+            result => break result?,
+        }
+    };
+    step("registered");
+    tokio::select! {
+        result = passes.catch_up() => result.map(|()| original.clone()),
+        error = until_outdated(plan.access, &original), if !plan.is_live => Err(error),
     }
+}
 
-    async fn fill_from(
-        &mut self,
-        from: &Session,
-        holder: VolumeId,
-        original: Option<&VolumeInfo>,
-    ) -> anyhow::Result<Totals> {
-        let (access, config) = (
-            self.access,
-            Session::config(&self.staged.record.name, false),
-        );
-        let to = Session::open(client::open(access.clone(), config)).await?;
-        let mut reader = polyfs_transfer::volume::reader(from.client.clone(), from.root);
-        let bar = progress_bar("copying", self.is_json);
-        bar.set_length(self.source.usage.bytes);
-        let (client, root, shown) = (to.client.clone(), to.root, bar.clone());
-        let work = move || {
-            let mut sink = polyfs_transfer::volume::writer(client, root, VolumeOptions::default())?;
-            copy(&mut *reader, &mut *sink, &bar)
+/// Keeps the copy close to the source for as long as that is mounted.
+async fn follow(plan: &Plan<'_>, passes: &mut Passes<'_>) -> anyhow::Result<()> {
+    let (mut due, mut last, mut has_asked) = (Instant::now(), None, false);
+    loop {
+        let hosts = match current(plan).await {
+            Err(error) if matches!(error.downcast_ref(), Some(VolumeError::Unavailable)) => {
+                continue;
+            }
+            found => found?.mounts,
         };
-        let result = tokio::select! {
-            result = outage::guard(access, holder, on_thread(&mut self.signals, work)) => result,
-            Some(error) = until_outdated(access, original) => Err(error),
-        };
-        shown.finish_and_clear();
-        to.close().await;
-        result
+        if hosts.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() < due {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        let (started, written) = (Instant::now(), passes.written);
+        passes.catch_up().await?;
+        let took = started.elapsed();
+        let is_shrinking = last.replace(took).is_none_or(|last| took < last * 3 / 4);
+        if !has_asked && (took < SHORT_PASS || !is_shrinking) {
+            output::notice(&format!(
+                "the copy is ready, and its last pass took {} s. Unmount volume {} on {}, and mount it again when this command has ended",
+                took.as_secs() + 1,
+                plan.source.record.name,
+                hosts.join(", ")
+            ));
+            has_asked = true;
+        }
+        if has_asked {
+            let is_busy = passes.written - written >= BUSY_BYTES;
+            due = Instant::now() + if is_busy { BUSY_PAUSE } else { IDLE_PAUSE };
+        }
+    }
+}
+
+/// The source as it is now.
+async fn current(plan: &Plan<'_>) -> anyhow::Result<VolumeInfo> {
+    let found = volume::find(plan.access, &plan.source.record.name).await?;
+    match found.id == plan.source.id {
+        true => Ok(found),
+        false => Err(Spoiled(outdated(plan.source)).into()),
     }
 }
 
 /// This only saves time: the master would refuse the finished copy.
-async fn until_outdated(
-    access: &ClusterAccess,
-    original: Option<&VolumeInfo>,
-) -> Option<anyhow::Error> {
-    let original = original?;
+async fn until_outdated(access: &ClusterAccess, original: &VolumeInfo) -> anyhow::Error {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL * 4).await;
         let current = volume::find(access, &original.record.name).await;
         if current.is_ok_and(|it| it.record != original.record) {
-            return Some(outdated(original));
+            return outdated(original);
         }
     }
 }
@@ -275,4 +380,15 @@ fn outdated(original: &VolumeInfo) -> anyhow::Error {
             "volume {name} was mounted for writing or changed during the copy, so it was not replaced; stop its users, and run the command again"
         ),
     )
+}
+
+async fn warn_of_mirrors(access: &ClusterAccess, name: &str) {
+    if access.links().gate().level() < Some(Level::COPY_HISTORY)
+        && let Some(MirrorReply::Mirrors(all)) = mirrors::request(access, MirrorRequest::List).await
+        && all.iter().any(|it| it.key.volume == name)
+    {
+        output::notice(&format!(
+            "warning: below feature level 10, the mirrors and briefcases of volume {name} start again with a merge, which undoes deletions; synchronise them just before and after the copy"
+        ));
+    }
 }
