@@ -8,6 +8,7 @@ use core::ops::Range;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{BLOCK_BYTES, CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
@@ -71,6 +72,42 @@ pub(super) fn punch(
     )
 }
 
+/// Makes a file with chunks report a block, even if none is counted. Data reaches a chunk before the commit that counts
+/// it, and `tar --sparse` does not read a file without blocks.
+pub(super) fn allow_for_uncommitted(state: &dyn KvRead, inode: &mut Inode) -> Result<(), KvError> {
+    if matches!(inode.blocks, Blocks::Dense(0) | Blocks::Sparse(0)) {
+        let may_have_data = inode.mapped > 0
+            && inode.size > 0
+            && super::record::level(state)? >= Level::UNCOMMITTED_BLOCKS;
+        inode.blocks = match may_have_data {
+            true => Blocks::Sparse(0),
+            false => Blocks::Dense(0),
+        };
+    }
+    Ok(())
+}
+
+/// Counts the unwritten chunks of a file whose writer was fenced, like preallocated ones. Any of their pages may hold data.
+pub(super) fn count_unwritten(
+    state: &mut dyn Kv,
+    ino: Ino,
+    inode: &mut Inode,
+) -> Result<(), KvError> {
+    let size = inode.size;
+    let is_full =
+        matches!(inode.blocks, Blocks::Dense(count) if count >= size.div_ceil(BLOCK_BYTES));
+    if is_full || inode.mapped == 0 || super::record::level(state)? < Level::UNCOMMITTED_BLOCKS {
+        return Ok(());
+    }
+    for run in runs::list(state, ino, 0, size.div_ceil(CHUNK_BYTES), usize::MAX)? {
+        if !run.written && !run.is_borrowed() {
+            let end = (run.first + run.count).saturating_mul(CHUNK_BYTES);
+            fill(state, ino, inode, run.first * CHUNK_BYTES..end.min(size))?;
+        }
+    }
+    allow_for_uncommitted(state, inode)
+}
+
 /// For each block of a chunk, whether it is known to be allocated.
 pub(super) fn allocated(
     state: &dyn KvRead,
@@ -108,6 +145,7 @@ fn mark(
     }
     inode.blocks = match inode.blocks {
         Blocks::Untracked => Blocks::Untracked,
+        Blocks::Sparse(0) if allocated && blocks.start == 0 => Blocks::Dense(blocks.end),
         Blocks::Dense(end) if allocated && blocks.start <= end => {
             Blocks::Dense(end.max(blocks.end))
         }

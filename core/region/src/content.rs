@@ -159,10 +159,13 @@ fn count_blocks(
     if let Some((start, end)) = effects.punched {
         blocks::punch(state, ino, inode, start..end)?;
     }
-    effects
-        .filled
-        .iter()
-        .try_for_each(|&(start, end)| blocks::fill(state, ino, inode, start..end))
+    for &(start, end) in &effects.filled {
+        blocks::fill(state, ino, inode, start..end)?;
+    }
+    match effects.punched {
+        Some((0, end)) if end >= inode.size => Ok(()),
+        Some(_) | None => blocks::allow_for_uncommitted(state, inode),
+    }
 }
 
 /// The runs to include in the response.
@@ -393,7 +396,8 @@ pub(super) fn recover_tail(
     inode::put(state, ino, &inode)
 }
 
-/// Frees the chunks from the end on, except that one with content before the end gets a pending truncation.
+/// Frees the chunks from the end on, except that one with content before the end gets a pending truncation. What the
+/// writer may have left before the end is counted.
 fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result<(), KvError> {
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
@@ -412,7 +416,8 @@ fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result
     }
     let from = if stays { at + 1 } else { at };
     free(state, ino, inode, from, u64::MAX)?;
-    blocks::punch(state, ino, inode, inode.size..u64::MAX)
+    blocks::punch(state, ino, inode, inode.size..u64::MAX)?;
+    blocks::count_unwritten(state, ino, inode)
 }
 
 fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Result<(), KvError> {

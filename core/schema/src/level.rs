@@ -126,6 +126,10 @@ impl Level {
     pub const RELAYS: Self = Self(10);
     /// An absent mount keeps its session and its locks until another needs them.
     pub const COURTESY: Self = Self(10);
+    /// A node stores the ranges that its replicas gave up when they caught up past a split.
+    pub const REMNANTS: Self = Self(10);
+    /// A file's block count allows for data whose commit was lost with its writer.
+    pub const UNCOMMITTED_BLOCKS: Self = Self(10);
     /// Mounts report stuck calls, failed calls and lost writes to the master.
     pub const MOUNT_HEALTH: Self = Self(10);
     /// The master refuses a policy for its failure domains, and warns of the redundancy that one gives up.

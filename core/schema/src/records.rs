@@ -57,7 +57,7 @@ pub enum Blocks {
     Untracked,
     /// Exactly this many, from the start of the file.
     Dense(u64),
-    /// This many, listed in its [`BlockRun`]s.
+    /// This many, listed in its [`BlockRun`]s. Zero, from level 10, means that its chunks may hold data nevertheless.
     Sparse(u64),
 }
 

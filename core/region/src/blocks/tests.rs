@@ -5,10 +5,14 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy as _, any};
 
 use super::*;
+use crate::clock::EntryContext;
 use crate::mem::MemKv;
+use crate::{content, inode};
 use polyfs_schema::attr::{FileKind, NewInode};
-use polyfs_schema::ids::VolumeId;
-use polyfs_schema::place::Salt;
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::ids::{Epoch, Fence, VolumeId};
+use polyfs_schema::place::{Places, Salt};
+use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Space};
 use polyfs_schema::time::Timestamp;
 
 const FILE: Ino = Ino(7);
@@ -69,4 +73,111 @@ fn tracking_an_older_file_starts_from_its_chunk_map() {
     (inode.mapped, inode.size) = (6, 4 * CHUNK_BYTES + 1);
     track(&mut state, FILE, &mut inode).unwrap();
     assert_eq!(inode.blocks, Blocks::Sparse(PER_CHUNK + 1));
+}
+
+/// A region at this level, with a file that is one hole of 16 chunks.
+fn with_hole(level: Level) -> MemKv {
+    let (mut state, inode) = file();
+    let region = Descriptor {
+        space: Space::Meta,
+        places: Places::ALL,
+        epoch: Epoch(1),
+    };
+    crate::bootstrap(&mut state, &region, None).unwrap();
+    crate::raise_level(&mut state, level).unwrap();
+    inode::put(&mut state, FILE, &inode).unwrap();
+    let size = 16 * CHUNK_BYTES;
+    assert_eq!(
+        change(&mut state, &ContentOp::Truncate { size }, &[], None),
+        0
+    );
+    state
+}
+
+/// Returns the allocated bytes that the response reports.
+fn change(
+    state: &mut MemKv,
+    op: &ContentOp,
+    filled: &[(u64, u64)],
+    punched: Option<(u64, u64)>,
+) -> u64 {
+    let cx = EntryContext {
+        places: Places::ALL,
+        time: Timestamp::default(),
+    };
+    let effects = ContentEffects {
+        filled: filled.to_vec(),
+        punched,
+        keeps_set_id: false,
+    };
+    match content::change_with(state, cx, FILE, Fence(u64::MAX), op, Some(&effects)) {
+        Ok(Answer::Meta(Ok(MetaReply::Content { attr, .. }))) => attr.allocated,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn allocate(state: &mut MemKv, first: u64, count: u64) -> u64 {
+    let size = None;
+    change(
+        state,
+        &ContentOp::Allocate { first, count, size },
+        &[],
+        None,
+    )
+}
+
+/// Commits chunk 0.
+fn commit(state: &mut MemKv, filled: &[(u64, u64)], punched: Option<(u64, u64)>) -> u64 {
+    let op = ContentOp::Commit {
+        written: alloc::vec![(0, 1)],
+        size: 0,
+        mtime: Timestamp::default(),
+    };
+    change(state, &op, filled, punched)
+}
+
+fn take_over(state: &mut MemKv) -> u64 {
+    content::take_over(state, FILE).unwrap();
+    inode::expect(state, FILE).unwrap().allocated()
+}
+
+/// A snapshot can preserve the file between the write and its commit, and no takeover follows there.
+#[test]
+fn a_file_reports_a_block_before_its_first_data_is_written() {
+    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    assert_eq!(allocate(&mut state, 0, 9), BLOCK_BYTES);
+    assert_eq!(commit(&mut state, &[(0, 5000)], None), 2 * BLOCK_BYTES);
+    let blocks = inode::expect(&state, FILE).unwrap().blocks;
+    assert_eq!(blocks, Blocks::Dense(2), "it needs no bitmap");
+    let emptied = change(&mut state, &ContentOp::Truncate { size: 0 }, &[], None);
+    assert_eq!(emptied, 0);
+}
+
+#[test]
+fn a_takeover_counts_the_unwritten_chunks_within_the_size() {
+    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    assert_eq!(take_over(&mut state), 0, "a hole stays one");
+    allocate(&mut state, 0, 3);
+    allocate(&mut state, 14, 9);
+    commit(&mut state, &[(0, 1)], None);
+    for _ in 0..2 {
+        assert_eq!(take_over(&mut state), BLOCK_BYTES + 4 * CHUNK_BYTES);
+    }
+}
+
+#[test]
+fn a_chunk_without_counted_blocks_may_hold_a_crashed_writers_data() {
+    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    allocate(&mut state, 0, 1);
+    commit(&mut state, &[(0, 1)], None);
+    assert_eq!(commit(&mut state, &[], Some((0, 4096))), BLOCK_BYTES);
+    assert_eq!(commit(&mut state, &[], Some((0, 16 * CHUNK_BYTES))), 0);
+    assert_eq!(take_over(&mut state), BLOCK_BYTES);
+}
+
+/// Replicas of the previous release must reach the same state.
+#[test]
+fn level_9_counts_only_committed_blocks() {
+    let mut state = with_hole(Level(9));
+    assert_eq!((allocate(&mut state, 0, 9), take_over(&mut state)), (0, 0));
 }

@@ -66,6 +66,7 @@ impl Inode {
             let bytes = count.saturating_mul(BLOCK_BYTES);
             return match self.mapped {
                 0 => bytes.min(self.size.next_multiple_of(512)),
+                _ if self.blocks == Blocks::Sparse(0) => BLOCK_BYTES,
                 _ => bytes,
             };
         }

@@ -210,6 +210,8 @@ async fn purge(workload: &mut Workload) {
 async fn exceed_quota(workload: &mut Workload) {
     let (cluster, id) = (Rc::clone(&workload.cluster), workload.prefer_clone());
     workload.unmount(id).await;
+    // The first open after a crash counts the chunks that the writer may have filled.
+    workload.verify(id).await;
     let (listing, name) = (
         workload.verify(id).await,
         workload.volumes[&id].name.clone(),

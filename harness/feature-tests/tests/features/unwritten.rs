@@ -112,6 +112,29 @@ fn lost_first_pages_fail_in_the_snapshot_of_a_deleted_file() {
 }
 
 #[test]
+fn first_pages_are_counted_in_the_file_its_snapshot_and_its_clone() {
+    check(&[], 3, |workload| {
+        Box::pin(async move {
+            let volume = workload.create_volume("data", false, false).await;
+            let before = workload.verify(volume).await.allocated;
+            crash_in_first_write(workload, volume).await;
+            let snapshot = workload.snapshot(volume).await;
+            let clone = workload
+                .clone_with_policy(volume, Some(snapshot), None)
+                .await;
+            for listing in [
+                workload.verify(volume).await,
+                workload.verify_snapshot(snapshot).await,
+                workload.verify(clone).await,
+            ] {
+                let counted = listing.allocated - before;
+                assert!(counted >= CHUNK as u64, "st_blocks omits data: {counted}");
+            }
+        })
+    });
+}
+
+#[test]
 fn seeking_finds_first_pages_that_a_successor_has_synced() {
     check(&[], 3, |workload| {
         Box::pin(async move {
