@@ -435,8 +435,9 @@ impl Planner<'_> {
     ) -> (GroupId, Descriptor) {
         let freshest = sources.first().map(|it| it.summary);
         let held = freshest.and_then(|it| Some((it.group, it.region.clone()?)));
+        let is_remnant = freshest.is_some_and(ReplicaSummary::is_remnant);
         let (group, region) = match held {
-            Some((group, region)) if region.places == places => (group, region),
+            Some((group, region)) if region.places == places && !is_remnant => (group, region),
             wider => {
                 self.state.header.last_group.0 += 1;
                 let epoch = Epoch(wider.map_or(0, |(_, region)| region.epoch.0) + 1);
@@ -476,6 +477,7 @@ impl Planner<'_> {
         let is_peer =
             |it: &&Candidate<'_>| it.summary.group == group && it.summary.region.as_ref() == region;
         let peers = sources.iter().skip(1).filter(is_peer);
+        let peers = peers.filter(|it| !it.summary.is_remnant());
         let learners: Vec<Seat> = peers.map(|it| self.seat(it.on.node)).collect();
         let roles = learners.iter().map(|seat| (*seat, Role::Learner));
         let placed = |(Seat { node, replica }, role)| (replica, Replica { node, role });

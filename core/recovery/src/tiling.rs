@@ -49,6 +49,7 @@ pub(super) fn pool_of(replica: &ReplicaSummary) -> Option<VolumeId> {
 
 pub(super) fn is_unsplit_pool(replica: &ReplicaSummary) -> bool {
     pool_of(replica).is_some()
+        && !replica.is_remnant()
         && replica
             .region
             .as_ref()

@@ -14,6 +14,7 @@ use polyfs_schema::records::key::{self, Kind};
 pub use polyfs_schema::split::{Birth, Seat, Split};
 use polyfs_schema::stored::Stored;
 
+use super::offline::Patch;
 use super::record;
 use super::{dir_lease, entry, intent};
 pub use crate::compat::Newborn;
@@ -113,6 +114,35 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     Ok(Some(Pieces { kept, born }))
 }
 
+/// Divides the state of a replica that has missed a split, without changing it. `pieces` are adjacent, in order, and reach
+/// the end of its range. Returns for each the records that make it readable as a region of the same epoch.
+///
+/// # Errors
+/// If the state cannot be read or is corrupt.
+pub fn detach(state: &dyn KvRead, pieces: &[Places]) -> Result<Vec<Vec<Pair>>, KvError> {
+    let (whole, level) = (record::descriptor(state)?, record::level(state)?);
+    let (start, mut divided) = (whole.places.start, Patch::new(state));
+    for piece in pieces.iter().rev().filter(|it| it.start > start) {
+        let (rest, at) = (Places { start, ..*piece }, Place(piece.start));
+        entry::split_fragments(&mut divided, rest, at)?;
+        super::old::split_fragments(&mut divided, rest, at)?;
+    }
+    let (fragments, mut all) = (divided.into_edits(), Vec::new());
+    for &places in pieces {
+        let descriptor = Descriptor { places, ..whole };
+        let mut records = inherited(state, places)?;
+        let region = RegionRecord { level, descriptor };
+        records.push((key::descriptor(), region.to_stored()));
+        for (key, value) in &fragments {
+            if key::place_of(key).is_some_and(|it| places.contains(it)) {
+                records.extend(value.clone().map(|value| (key.clone(), value)));
+            }
+        }
+        all.push(records);
+    }
+    Ok(all)
+}
+
 /// The region-wide records that a new region for these places inherits.
 fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
     let mut records = counters(state, Place(places.start).bucket().0, places)?;
@@ -144,4 +174,59 @@ fn counters(state: &dyn KvRead, first: u32, places: Places) -> Result<Vec<Pair>,
     let beyond = Place(places.end - 1).bucket().0 + 1;
     let (from, to) = (key::counter(Bucket(first)), key::counter(Bucket(beyond)));
     state.scan(&from, &to, usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::ids::{Epoch, VolumeId};
+    use polyfs_schema::place::{Cookie, Ino};
+    use polyfs_schema::request::Space;
+    use polyfs_schema::time::Timestamp;
+
+    use super::*;
+    use crate::mem::MemKv;
+
+    #[test]
+    fn each_detached_piece_of_a_directory_counts_its_own_entries() {
+        let (mut state, dir) = (MemKv::default(), Ino::new(Place::new(Bucket(1), 0), 1));
+        let whole = Descriptor {
+            space: Space::Meta,
+            places: Places::ALL,
+            epoch: Epoch(3),
+        };
+        let root = crate::Root {
+            ino: dir,
+            salt: polyfs_schema::place::Salt(0),
+            mode: 0,
+            uid: 0,
+            gid: 0,
+            volume: VolumeId(1),
+            time: Timestamp::default(),
+        };
+        crate::bootstrap(&mut state, &whole, Some(&root)).unwrap();
+        let mut fragment = entry::fragment(&state, Places::ALL, dir).unwrap().unwrap();
+        fragment.entries = 256;
+        entry::put_fragment(&mut state, Places::ALL, dir, &fragment).unwrap();
+        for cell in 0..256 {
+            state
+                .put(&key::entry(dir, Cookie(cell << 55)), b"")
+                .unwrap();
+        }
+        let pieces = [(256 + 10, 256 + 50), (256 + 50, Places::ALL.end)];
+        let pieces = pieces.map(|(start, end)| Places { start, end });
+        let detached = detach(&state, &pieces).unwrap();
+        for ((places, records), entries) in pieces.into_iter().zip(detached).zip([40, 206]) {
+            let mut piece = MemKv::default();
+            for (key, value) in records {
+                assert!(key::place_of(&key).is_none_or(|it| places.contains(it)));
+                piece.put(&key, &value).unwrap();
+            }
+            assert_eq!(
+                record::descriptor(&piece),
+                Ok(Descriptor { places, ..whole })
+            );
+            let fragment = entry::fragment(&piece, places, dir).unwrap();
+            assert_eq!(fragment.map(|it| it.entries), Some(entries));
+        }
+    }
 }

@@ -7,11 +7,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::command::Descriptor;
 use super::ids::{GroupId, Lineage, ReplicaId};
 use super::limits::PAGE_BYTES;
 use super::node::Share;
 use super::old_pages::PageMask;
 use super::place::Places;
+use super::time::Timestamp;
 
 /// The first 128 bits of a BLAKE3 hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,4 +157,49 @@ pub struct StagedDifference {
     pub masks: Lineage,
     /// The replica's record already describes the new state. Nothing may read the base until the merge is complete.
     pub is_merging: bool,
+}
+
+/// The old state of a range that a replica gave up in a split, kept until a replica on the same node replaces it. Level 10.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Remnant {
+    /// The group whose state it was.
+    pub group: GroupId,
+    /// Its range, with the epoch of that state.
+    pub region: Descriptor,
+    /// The term and index of the last entry in that state.
+    pub applied: (u64, u64),
+    /// Holds the records and chunks of its places.
+    pub lineage: Lineage,
+    /// Holds its records without a place, such as its descriptor.
+    pub own: Lineage,
+    /// When the state was last known to have every committed entry, by the wall clock.
+    pub horizon: Option<Timestamp>,
+}
+
+impl Remnant {
+    /// A remnant of unknown age.
+    #[must_use]
+    pub const fn new(
+        group: GroupId,
+        region: Descriptor,
+        applied: (u64, u64),
+        lineage: Lineage,
+        own: Lineage,
+    ) -> Self {
+        Self {
+            group,
+            region,
+            applied,
+            lineage,
+            own,
+            horizon: None,
+        }
+    }
+
+    /// The ID under which stale mounts read it. The master issues none that is so high.
+    #[must_use]
+    pub const fn alias(&self) -> GroupId {
+        GroupId(self.own.0 | (1 << 63))
+    }
 }

@@ -61,6 +61,12 @@ pub struct ReplicaSummary {
 }
 
 impl ReplicaSummary {
+    /// Whether it describes a [remnant](crate::catch_up::Remnant), which has neither a replica ID nor voters.
+    #[must_use]
+    pub fn is_remnant(&self) -> bool {
+        self.replica == ReplicaId(0) && self.voters.is_empty()
+    }
+
     /// Whether the sound ones among `survivors` are a quorum of this replica's voters.
     #[must_use]
     pub fn has_quorum<'a>(&self, survivors: impl Iterator<Item = &'a Self>) -> bool {

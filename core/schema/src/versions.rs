@@ -88,6 +88,7 @@ stored! {
     scrub::Bookmark => "scrub bookmark",
     extents::PageMapRecord => "page map",
     Vec<super::catch_up::StagedDifference> => "list of staged differences",
+    Vec<super::catch_up::Remnant> => "list of remnants",
     super::old_pages::PageMask => "page mask",
     waypoint::Claim => "bootstrap record",
     Level => "feature level",

@@ -104,6 +104,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::erasure::Block>("block"),
     Decoder::of::<polyfs_schema::erasure::SealCounters>("seal counters"),
     Decoder::of::<Vec<polyfs_schema::catch_up::StagedDifference>>("staged differences"),
+    Decoder::of::<Vec<polyfs_schema::catch_up::Remnant>>("remnants"),
     Decoder::of::<polyfs_schema::catch_up::CatchUpRequest>("catch-up request"),
     Decoder::of::<polyfs_schema::catch_up::CatchUpResponse>("catch-up response"),
     Decoder::of::<Vec<polyfs_schema::master_rpc::RegionLine>>("region map page"),

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_schema::catch_up::{CatchUpRequest, CatchUpResponse, StagedDifference, StatePatch};
+use polyfs_schema::catch_up::{
+    CatchUpRequest, CatchUpResponse, Remnant, StagedDifference, StatePatch,
+};
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
@@ -21,7 +23,7 @@ use polyfs_store::state::StoreError;
 
 use crate::holding::Holding;
 use crate::snapshot::{DISK_FULL_KEPT, Snapshot, SnapshotOf};
-use crate::staging::{self, Overlay, PATCH_CHUNKS_MAX, RANGE_KEYS};
+use crate::staging::{self, Overlay, PATCH_CHUNKS_MAX, RANGE_KEYS, remnants};
 use crate::state::{GroupState, is_current};
 use crate::types::{SnapshotMeta, TypeConfig, Vote};
 
@@ -35,6 +37,7 @@ const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
 struct Pass {
     id: u64,
     leader: Vote,
+    space: Space,
     staged: StagedDifference,
 }
 
@@ -44,6 +47,8 @@ struct Progress {
     /// The bytes that this process has staged of the current difference.
     received: u64,
     disk_full_at: Option<Instant>,
+    /// The range of the last pass that found the disk full.
+    blocked: Option<(Space, Places)>,
     /// The replica's state has proved unusable as a base, so it needs a full copy.
     avoids_base: bool,
 }
@@ -113,7 +118,12 @@ impl<R: Runtime> DifferenceReceiver<R> {
         match self.find_or_create(region) {
             Ok((staged, is_new)) => {
                 polyfs_log::debug!(?staged, is_new, "receiving a difference");
-                self.progress.lock().pass = Some(Pass { id, leader, staged });
+                self.progress.lock().pass = Some(Pass {
+                    id,
+                    leader,
+                    space: region.0,
+                    staged,
+                });
                 let is_empty = is_new && staged.base.is_none();
                 CatchUpResponse::Begun { is_empty }
             }
@@ -137,7 +147,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
             }
             shared.discard(old)?;
         }
-        let base = self.choose_base(space, places);
+        let base = self.choose_base(space, places)?;
         let staged = StagedDifference {
             group,
             replica: record.replica,
@@ -162,24 +172,51 @@ impl<R: Runtime> DifferenceReceiver<R> {
     }
 
     /// An older state of this range, and whether it has reached level 9.
-    fn choose_base(&self, space: Space, places: Places) -> Option<(Holding, bool)> {
+    fn choose_base(
+        &self,
+        space: Space,
+        places: Places,
+    ) -> Result<Option<(Holding, bool)>, StoreError> {
         if self.progress.lock().avoids_base {
-            return None;
+            return Ok(None);
         }
-        let Some(own) = self.state.descriptor() else {
-            let remnant = self.state.shared.remnants().lock().claim(space, places);
-            let remnant = remnant.filter(|_| !planted!("missed_child_copied"))?;
-            return Some((
-                remnant.holding(places, self.new_lineage()),
-                remnant.is_stamped,
-            ));
+        let shared = &self.state.shared;
+        let (holding, level) = match self.state.descriptor() {
+            Some(own) if !own.places.covers(places) => return Ok(None),
+            Some(own) => {
+                let holding = match own.places == places {
+                    true => self.state.holding(),
+                    false => self.state.holding().cut_to(places),
+                };
+                (holding, self.state.read(polyfs_region::level).ok())
+            }
+            None if planted!("missed_child_copied") => return Ok(None),
+            None => {
+                let Some(mut remnant) = shared.isolate_remnant(space, places)? else {
+                    return Ok(None);
+                };
+                let level = shared.read_remnant(&remnant, polyfs_region::level);
+                // The records without a place are all sent, since they belong to another group.
+                remnant.own = self.new_lineage();
+                (remnants::holding(&remnant), level)
+            }
         };
-        let is_stamped = self.state.read(polyfs_region::level).ok()? >= Level::CATCH_UP;
-        let holding = match own.places == places {
-            true => self.state.holding(),
-            false => self.state.holding().cut_to(places),
+        Ok(level.map(|level| (holding, level >= Level::CATCH_UP)))
+    }
+
+    /// The replica is being removed. If it lacked space, its successor needs that of the old state.
+    pub(crate) async fn close(&self) {
+        let Some((space, places)) = self.progress.lock().blocked else {
+            return;
         };
-        (own.places.overlap(places) == Some(places)).then_some((holding, is_stamped))
+        let is_in_range = |it: &Remnant| {
+            it.region.space == space
+                && it.region.places.overlap(places).is_some()
+                && !planted!("remnant_blocks_rebuild")
+        };
+        if let Err(error) = self.state.shared.release_remnants(&is_in_range).await {
+            self.state.log.health().node_failed(&error);
+        }
     }
 
     /// Handles a request of a pass.
@@ -236,13 +273,14 @@ impl<R: Runtime> DifferenceReceiver<R> {
 
     /// Handles a failed request, under the commit lock. Returns the errors that concern the whole node.
     fn abort(&self, id: u64, error: StoreError) -> Result<(), StoreError> {
-        let Some(staged) = self.staged(id) else {
+        let Some(Pass { space, staged, .. }) = self.current().filter(|it| it.id == id) else {
             return Ok(());
         };
         let (shared, mut progress) = (&self.state.shared, self.progress.lock());
         match error {
             StoreError::Disk(DiskError::Full) => {
                 progress.disk_full_at = Some(self.state.log.runtime().now().mono);
+                progress.blocked = Some((space, staged.places));
                 // Differences that do not fit together may fit in turn, so the others make way for the oldest.
                 if matches!(&shared.differences()?[..], [oldest, _, ..] if *oldest == staged) {
                     return Ok(());

@@ -41,6 +41,7 @@ impl<R: Runtime> Inbound<R> {
     /// Deletes an incomplete snapshot. A difference is deleted after the replica's record.
     pub(crate) async fn close(&self) {
         self.stage.close().await;
+        self.difference.close().await;
     }
 
     /// Handles a request of a transfer, and refuses any other.

@@ -44,6 +44,7 @@ mod machine;
 pub mod machines;
 pub mod memory;
 pub mod network;
+pub mod node_records;
 pub mod offline_error;
 mod overload;
 pub mod quiescence;

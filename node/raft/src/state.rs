@@ -14,7 +14,7 @@ mod holes;
 mod install;
 mod misses;
 mod reads;
-
+mod remnants;
 mod replay;
 mod set_aside;
 mod sweep;
@@ -34,6 +34,7 @@ use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 use polyfs_net::notify::Notify;
 pub use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::planted;
@@ -116,7 +117,8 @@ struct Inner<R: Runtime> {
     /// One for each [`Scan`].
     scans: [futures::lock::Mutex<()>; 2],
     pending_children: children::PendingChildren,
-    remnants: Mutex<crate::staging::Remnants>,
+    /// Changes only under the commit lock, together with the keys that it lists.
+    remnants: Mutex<Vec<Remnant>>,
     timeline: Mutex<Timeline>,
 }
 
@@ -151,9 +153,11 @@ impl<R: Runtime> SharedState<R> {
             durable.insert(group, ReplicaRecord::decode(&record)?);
         }
         let stored = db.view()?.get_node(timeline::RECORD)?;
+        let remnants = crate::staging::remnants::list(&db.view()?)?;
         let inner = Inner {
             timeline: Mutex::new(Timeline::load(stored.as_deref(), runtime.now().mono)),
             opened: runtime.now().mono,
+            remnants: Mutex::new(remnants),
             runtime,
             db,
             turn: futures::lock::Mutex::new(()),
@@ -172,7 +176,6 @@ impl<R: Runtime> SharedState<R> {
             evictions: misses::Evictions::default(),
             scans: Default::default(),
             pending_children: children::PendingChildren::default(),
-            remnants: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),

@@ -86,10 +86,10 @@ impl Timeline {
         }
     }
 
-    /// Records the installation of a snapshot. One of metadata may change any file.
-    pub(crate) fn note_snapshot(&mut self, is_data: bool, now: Instant) {
+    /// Records the installation of a snapshot. It may change any file, unless it is of data or its files were noted.
+    pub(crate) fn note_snapshot(&mut self, spares_files: bool, now: Instant) {
         self.last_event = self.time(now);
-        if !is_data {
+        if !spares_files {
             self.forget(Duration::MAX);
             (self.record.floor, self.is_dirty) = (self.last_event, true);
         }

@@ -4,6 +4,7 @@
 //! the master raises the level.
 
 use polyfs_net::runtime::Runtime;
+use polyfs_raft::node_records::LEVEL_RECORD;
 use polyfs_schema::level::Level;
 use polyfs_schema::stored::Stored;
 use polyfs_store::state::StoreError;
@@ -11,12 +12,9 @@ use polyfs_store::state::StoreError;
 use crate::context::Context;
 use crate::error::NodeError;
 
-/// The name of the record. Its format never changes, since every release must be able to read it.
-pub(crate) const LEVEL: &str = "level";
-
 /// Loads the saved level, and fails if this release does not know it.
 pub(crate) fn load<R: Runtime>(context: &Context<R>) -> Result<(), NodeError> {
-    let Some(bytes) = context.read_record(LEVEL)? else {
+    let Some(bytes) = context.read_record(LEVEL_RECORD)? else {
         return Ok(());
     };
     let level = Stored::from_stored(&bytes).map_err(StoreError::from)?;
@@ -35,7 +33,7 @@ pub(crate) async fn learn<R: Runtime>(context: &Context<R>, level: Level) {
     }
     context.log().set_level(level);
     let bytes = level.to_stored();
-    if let Err(error) = context.write_record(LEVEL, &bytes).await {
+    if let Err(error) = context.write_record(LEVEL_RECORD, &bytes).await {
         tracing::warn!(%error, "cannot save the feature level");
     }
 }

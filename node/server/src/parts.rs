@@ -44,6 +44,7 @@ use crate::replicas::lifecycle::{Lifecycle, Machines};
 use crate::replicas::log_compaction::LogCompactor;
 use crate::replicas::log_ends::LogEndPoller;
 use crate::replicas::marks::ReplicaMarks;
+use crate::replicas::remnant_gc::RemnantGc;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::scrub::Scrubber;
 use crate::replicas::shutdown;
@@ -281,6 +282,7 @@ impl<R: Runtime> Parts<R> {
         ));
         context.spawn(LogEndPoller::new(context, groups).run());
         context.spawn(FailureMonitor::new(context, groups, master_client).run());
+        context.spawn(RemnantGc::new(context, groups, master_client).run());
     }
 
     /// A new gateway for the calls of tokens.

@@ -162,7 +162,12 @@ impl<R: Runtime> Server<R> {
         let (parts, to) = (Arc::clone(&self.node.parts), Arc::clone(to));
         let needs_disk = !matches!(request, StaleRequest::LogEnds(_));
         let respond = move || {
-            let (reply, bytes) = crate::stale::respond(&parts.groups, &parts.horizons, &request);
+            let (reply, bytes) = crate::stale::respond(
+                parts.context.state(),
+                &parts.groups,
+                &parts.horizons,
+                &request,
+            );
             to.reply(id, Reply::Stale(Box::new(reply)), bytes);
         };
         if needs_disk {

@@ -1,19 +1,24 @@
-//! Serves stale mounts from the applied state of this node's replicas. It proposes nothing and wakes no group (P20).
+//! Serves stale mounts from the applied state of this node's replicas and remnants. It proposes nothing and wakes no group (P20).
 
 use bytes::Bytes;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::machines;
 use polyfs_raft::replica::Replica;
+use polyfs_raft::staging::remnants;
+use polyfs_raft::state::SharedState;
 use polyfs_region::offline::last_entry_time;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::stale::{NodeSurvey, StaleReply, StaleRequest, SurveyedReplica};
+use polyfs_schema::stale::{
+    AppliedPosition, NodeSurvey, StaleQuery, StaleReply, StaleRequest, SurveyedReplica,
+};
 
 use crate::groups::Groups;
 use crate::replicas::horizons::HorizonTracker;
 
 /// The reply and its payload. It may wait for the disk, except for the ends of logs.
 pub(crate) fn respond<R: Runtime>(
+    shared: &SharedState<R>,
     groups: &Groups<R>,
     horizons: &HorizonTracker<R>,
     request: &StaleRequest,
@@ -29,14 +34,15 @@ pub(crate) fn respond<R: Runtime>(
         }
         StaleRequest::Survey(volume) => {
             return (
-                StaleReply::Survey(survey(groups, horizons, volume)),
+                StaleReply::Survey(survey(shared, groups, horizons, volume)),
                 Bytes::new(),
             );
         }
     };
     let replica = groups.replica(group);
     let Some(replica) = replica.filter(|it| it.state().descriptor().is_some()) else {
-        return (StaleReply::Moved, Bytes::new());
+        let read = read_remnant(shared, horizons, group, query);
+        return read.unwrap_or((StaleReply::Moved, Bytes::new()));
     };
     let progress = (
         replica.applied_position(),
@@ -54,7 +60,31 @@ pub(crate) fn respond<R: Runtime>(
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
 }
 
+/// `None` unless a remnant has this alias, also after the read.
+fn read_remnant<R: Runtime>(
+    shared: &SharedState<R>,
+    horizons: &HorizonTracker<R>,
+    alias: GroupId,
+    query: &StaleQuery,
+) -> Option<(StaleReply, Bytes)> {
+    let find = || shared.remnants().into_iter().find(|it| it.alias() == alias);
+    let remnant = find()?;
+    let position = AppliedPosition {
+        index: remnant.applied.1,
+        voters: Vec::new(),
+    };
+    let proven = shared.timeline().horizon(remnants::timeline_key(&remnant));
+    let found = shared.read_remnant(&remnant, |state| {
+        let progress = (position, proven, remnant.horizon);
+        polyfs_region::stale::respond(state, query, progress, &|ino, ctime| {
+            horizons.changed(ino, ctime)
+        })
+    });
+    found.or_else(|| find().map(|_| (StaleReply::Failed(FsError::Io), Bytes::new())))
+}
+
 fn survey<R: Runtime>(
+    shared: &SharedState<R>,
     groups: &Groups<R>,
     horizons: &HorizonTracker<R>,
     volume: &str,
@@ -67,6 +97,17 @@ fn survey<R: Runtime>(
         } else if let Some(state) = replica.state().read_intact(machines::master_state) {
             survey.master_index = Some(replica.state().applied_entry().1);
             survey.volume = state.volumes.get(volume).map(|it| (it.id, it.root));
+        }
+    }
+    // Listed last, since a parent that was described with its new range has already left its remnant.
+    for remnant in shared.remnants() {
+        if let Some(last_entry) = shared.read_remnant(&remnant, last_entry_time) {
+            survey.replicas.push(SurveyedReplica {
+                group: remnant.alias(),
+                region: remnant.region,
+                applied: remnant.applied,
+                horizon: remnant.horizon.max(last_entry),
+            });
         }
     }
     survey

@@ -63,12 +63,12 @@ fn replica(cluster: &Cluster, node: u64, group: GroupId) -> Replica<SimRuntime> 
         .expect("the replica is open")
 }
 
-async fn set(cluster: &Cluster, name: &str, value: &str) {
+pub(super) async fn set(cluster: &Cluster, name: &str, value: &str) {
     let (name, value) = (name.into(), value.into());
     cluster.propose(Entry::Set { name, value }).await;
 }
 
-async fn until(what: &str, is_true: &dyn Fn() -> bool) {
+pub(super) async fn until(what: &str, is_true: &dyn Fn() -> bool) {
     let start = time::Instant::now();
     while !is_true() {
         assert!(start.elapsed() < Duration::from_secs(60), "never: {what}");
@@ -76,7 +76,7 @@ async fn until(what: &str, is_true: &dyn Fn() -> bool) {
     }
 }
 
-async fn purge(cluster: &Cluster) {
+pub(super) async fn purge(cluster: &Cluster) {
     wait(2).await;
     for node in cluster.nodes.values() {
         purge_logs(node).await;

@@ -41,6 +41,7 @@ mod reads;
 mod recovery;
 mod refusals;
 mod relays;
+mod remnants;
 mod replica_reads;
 mod resumption;
 mod rmdir;

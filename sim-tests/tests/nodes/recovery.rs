@@ -94,6 +94,11 @@ fn salvage(dirs: &[Arc<SimDir>]) -> Copied {
     copied
 }
 
+/// The files that salvage copies from a stopped node.
+pub(super) fn salvaged_files(cluster: &Cluster, node: u64) -> Files {
+    salvage(&dirs(cluster, &[node])).files
+}
+
 fn plan(dirs: &[Arc<SimDir>]) -> Result<(Plan, Loss), PlanError> {
     let (mut survivors, mut shards, mut images) = (Vec::new(), HeldShards::new(), Vec::new());
     for dir in dirs {
@@ -168,7 +173,7 @@ async fn restart(cluster: &mut Cluster, survivors: &[u64]) {
 }
 
 /// Recovers each survivor separately, as on its own machine, and starts them.
-async fn recover(cluster: &mut Cluster, survivors: &[u64]) -> (Plan, Loss) {
+pub(super) async fn recover(cluster: &mut Cluster, survivors: &[u64]) -> (Plan, Loss) {
     let (plan, loss) = plan(&dirs(cluster, survivors)).expect("a quorum is lost");
     for dir in dirs(cluster, survivors) {
         rebuild::apply(&[dir], &plan, &store_config()).expect("it is applied");

@@ -29,7 +29,7 @@ async fn pause(seconds: u64) {
     time::sleep(Duration::from_secs(seconds)).await;
 }
 
-async fn grown(seed: u64, nodes: u64) -> Cluster {
+pub(super) async fn grown(seed: u64, nodes: u64) -> Cluster {
     let mut cluster = Cluster::bootstrap(seed).await;
     for _ in 1..nodes {
         cluster.join().await;
@@ -38,7 +38,7 @@ async fn grown(seed: u64, nodes: u64) -> Cluster {
     cluster
 }
 
-async fn kill_all_but(cluster: &mut Cluster, survivors: &[u64]) {
+pub(super) async fn kill_all_but(cluster: &mut Cluster, survivors: &[u64]) {
     for node in Vec::from_iter(cluster.nodes.keys().copied()) {
         if !survivors.contains(&node) {
             cluster.kill(node).await;
@@ -46,7 +46,7 @@ async fn kill_all_but(cluster: &mut Cluster, survivors: &[u64]) {
     }
 }
 
-async fn mount_stale(cluster: &Cluster, volume: &str) -> (Mount, Staleness) {
+pub(super) async fn mount_stale(cluster: &Cluster, volume: &str) -> (Mount, Staleness) {
     let host = cluster.fabric.host("reader");
     let finder = Finder::nodes(
         host.clone(),
@@ -75,7 +75,7 @@ async fn look_up(mount: &Mount, name: &str) -> Result<Attr, FsError> {
 }
 
 /// Leaves the file open, so that the mount keeps its lease.
-async fn read(mount: &Mount, name: &str) -> Result<Vec<u8>, FsError> {
+pub(super) async fn read(mount: &Mount, name: &str) -> Result<Vec<u8>, FsError> {
     let ino = look_up(mount, name).await?.ino;
     let flags = OpenFlags {
         read: true,

@@ -133,6 +133,9 @@ pub fn finish_merges<D: Dir>(
     db: &StateDb<D>,
     damaged: &BTreeMap<Lineage, String>,
 ) -> Result<BTreeMap<GroupId, String>, StoreError> {
+    if super::remnants::forget_damaged(db, damaged)? {
+        checkpoint(db)?;
+    }
     let (all, mut unusable) = (list(&db.view()?)?, BTreeMap::<GroupId, String>::new());
     for staged in all {
         let record = db.view()?.get_group(staged.group)?;

@@ -5,7 +5,7 @@
 mod merge;
 mod overlay;
 mod patch;
-mod remnants;
+pub mod remnants;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -20,7 +20,6 @@ pub(crate) use self::merge::Merge;
 pub use self::merge::finish_merges;
 pub(crate) use self::overlay::{Overlay, read_pages};
 pub(crate) use self::patch::{stage, write_pages};
-pub(crate) use self::remnants::{Remnant, Remnants};
 pub(crate) use self::source::{Job, PATCH_CHUNKS_MAX, Source};
 use crate::holding::Holding;
 

@@ -1,75 +1,111 @@
-//! The ranges that replicas gave up when they caught up past a split.
+//! The stored side of remnants: the ranges that replicas gave up when they caught up past a split.
 //!
-//! They are kept for a while, in memory only, as the bases of the children that the master then creates here.
+//! A remnant is readable like a replica, and belongs to no Raft group. Stale mounts, salvage and recovery read it, and a
+//! missed child takes it as its base.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use polyfs_schema::ids::Lineage;
-use polyfs_schema::place::Places;
-use polyfs_schema::request::Space;
-use polyfs_schema::time::Instant;
+use polyfs_net::replica::{ReplicaRecord, log_id};
+use polyfs_schema::catch_up::{Remnant, StagedDifference};
+use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_schema::kv::Pair;
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::stored::Stored as _;
+use polyfs_store::disk::Dir;
+use polyfs_store::state::{RegionKv as _, StateBatch, StateDb, StateView, StoreError};
 
 use crate::holding::{Holding, Share};
+use crate::node_records::LEVEL_RECORD;
 
-/// The master creates a missed child within seconds, unless it has moved to another node.
-const KEPT: Duration = Duration::from_secs(60);
+/// The name of the node record.
+const RECORD: &str = "remnants";
 
-/// A range of a lineage that no replica holds.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Remnant {
-    pub(crate) space: Space,
-    pub(crate) lineage: Lineage,
-    pub(crate) places: Places,
-    /// Its region had reached level 9.
-    pub(crate) is_stamped: bool,
-    pub(crate) since: Instant,
+/// The remnants of a store.
+///
+/// # Errors
+/// When the list cannot be read.
+pub fn list<D: Dir>(view: &StateView<D>) -> Result<Vec<Remnant>, StoreError> {
+    let all = view.get_node(RECORD)?.map(|it| Vec::from_stored(&it));
+    Ok(all.transpose()?.unwrap_or_default())
 }
 
-impl Remnant {
-    /// Its keys in `places`, with `own` for records without a place.
-    pub(crate) const fn holding(&self, places: Places, own: Lineage) -> Holding {
-        Holding {
-            lineage: self.lineage,
-            share: Some(Share { places, own }),
-        }
+/// Replaces the list. Below level 10 it stores none, because an earlier release would delete the keys and keep the list.
+///
+/// # Errors
+/// Failures of the store.
+pub fn save<D: Dir>(batch: &mut StateBatch<'_, D>, all: &[Remnant]) -> Result<(), StoreError> {
+    let is_stored = level(batch.get_node(LEVEL_RECORD)?)? >= Level::REMNANTS;
+    match is_stored && !all.is_empty() && !planted!("remnant_not_durable") {
+        true => batch.set_node(RECORD, &all.to_vec().to_stored()),
+        false => batch.delete_node(RECORD),
     }
 }
 
-/// The remnants of a node.
-#[derive(Debug, Default)]
-pub(crate) struct Remnants(Vec<Remnant>);
+/// Decodes the node's record of the feature level.
+pub(crate) fn level(stored: Option<Vec<u8>>) -> Result<Level, StoreError> {
+    Ok(stored.map_or(Ok(Level::FIRST), |it| Level::from_stored(&it))?)
+}
 
-impl Remnants {
-    /// Keeps the parts of `all` outside `taken`, which lies within it.
-    pub(crate) fn keep(&mut self, all: Remnant, taken: Places) {
-        for (start, end) in [(all.places.start, taken.start), (taken.end, all.places.end)] {
-            if start < end {
-                let places = Places { start, end };
-                self.0.push(Remnant { places, ..all });
-            }
-        }
+/// Where a remnant's keys are.
+pub(crate) const fn holding(remnant: &Remnant) -> Holding {
+    let (places, own) = (remnant.region.places, remnant.own);
+    Holding {
+        lineage: remnant.lineage,
+        share: Some(Share { places, own }),
     }
+}
 
-    /// Takes a range out of the remnant that covers it, and returns that remnant.
-    pub(crate) fn claim(&mut self, space: Space, places: Places) -> Option<Remnant> {
-        let covers = |it: &Remnant| it.space == space && it.places.overlap(places) == Some(places);
-        let position = self.0.iter().position(covers)?;
-        let found = self.0.remove(position);
-        self.keep(found, places);
-        Some(found)
+/// A remnant as a replica without an ID or voters.
+#[must_use]
+pub fn record(remnant: &Remnant) -> ReplicaRecord {
+    ReplicaRecord {
+        applied: Some(log_id(remnant.applied.0, remnant.applied.1)),
+        share: holding(remnant).share,
+        ..ReplicaRecord::blank(ReplicaId(0), remnant.lineage)
     }
+}
 
-    /// The keys that no sweep may delete.
-    pub(crate) fn holdings(&self) -> Vec<Holding> {
-        self.0
-            .iter()
-            .map(|it| it.holding(it.places, it.lineage))
-            .collect()
-    }
+/// The key of a remnant's proven horizon in the timeline.
+#[must_use]
+pub const fn timeline_key(remnant: &Remnant) -> (GroupId, ReplicaId) {
+    (remnant.alias(), ReplicaId(0))
+}
 
-    /// Removes the old ones, and returns their lineages.
-    pub(crate) fn expire(&mut self, now: Instant) -> Vec<Lineage> {
-        let old = self.0.extract_if(.., |it| now.since(it.since) >= KEPT);
-        old.map(|it| it.lineage).collect()
+/// Whether merging a difference changes a remnant's keys.
+pub(crate) fn is_base_of(remnant: &Remnant, staged: &StagedDifference) -> bool {
+    staged
+        .base
+        .is_some_and(|(lineage, _)| lineage == remnant.lineage)
+        && staged.places.overlap(remnant.region.places).is_some()
+}
+
+/// Writes records of a new remnant.
+pub(crate) fn write<D: Dir>(
+    batch: &mut StateBatch<'_, D>,
+    remnant: &Remnant,
+    records: &[Pair],
+) -> Result<(), StoreError> {
+    for (key, value) in records {
+        let lineage = holding(remnant).lineage_of(key);
+        let lineage = lineage.expect("a remnant gets only its own records");
+        batch.lineage(lineage)?.put(key, value)?;
     }
+    Ok(())
+}
+
+/// Unlists the remnants in lineages that failed verification. Returns whether there were any.
+pub(super) fn forget_damaged<D: Dir>(
+    db: &StateDb<D>,
+    damaged: &BTreeMap<Lineage, String>,
+) -> Result<bool, StoreError> {
+    let mut all = list(&db.view()?)?;
+    let count = all.len();
+    all.retain(|it| !holding(it).lineages().any(|it| damaged.contains_key(&it)));
+    if all.len() < count {
+        let mut batch = db.begin()?;
+        save(&mut batch, &all)?;
+        batch.commit()?;
+    }
+    Ok(all.len() < count)
 }

@@ -23,7 +23,7 @@ use crate::types::{Membership, StoredMembership, log_id};
 
 /// A child's log begins after this entry of term 0, which stands for its inherited state. A replica that lacks it gets
 /// a snapshot.
-const INHERITED: u64 = 1;
+pub(super) const INHERITED: u64 = 1;
 
 /// The record of a voter in a pool's first region. As in a child, its initial state precedes its log.
 #[must_use]
@@ -160,6 +160,10 @@ impl<R: Runtime> GroupState<R> {
             self.shared
                 .timeline()
                 .note_split((self.group, parent.replica), child);
+        }
+        if !is_created && let Err(error) = self.keep_for_empty_child(parent, &due.newborn) {
+            let group = due.newborn.birth.group;
+            tracing::warn!(%group, %error, "cannot keep the state of a split's child");
         }
         let (shared, birth) = (&self.shared, due.newborn.birth);
         self.inodes.forget();

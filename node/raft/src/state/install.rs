@@ -8,18 +8,26 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::catch_up::StagedDifference;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::records::Inode;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::Space;
-use polyfs_store::state::StoreError;
+use polyfs_schema::stored::Stored as _;
+use polyfs_schema::time::Timestamp;
+use polyfs_store::disk::Dir;
+use polyfs_store::state::{StateView, StoreError};
 
 use super::{GroupState, ReplicaRecord, SetAside, SharedState};
 use crate::holding::Holding;
 use crate::kv::BatchKv;
 use crate::snapshot::Snapshot;
-use crate::staging::{self, Merge, Remnant, Remnants};
+use crate::staging::{self, Merge};
 use crate::types::{LogId, SnapshotMeta};
 
 /// The pause between two commits of a merge, in which other groups apply their entries.
 const MERGE_PAUSE: Duration = Duration::from_millis(1);
+/// A difference with fewer inodes dates each in the timeline, so stale mounts go on trusting the other files.
+const DATED_FILES_MAX: usize = 4096;
 
 /// Keeps entries and readers away from a state that is being replaced.
 #[derive(Debug, Default)]
@@ -77,18 +85,6 @@ pub(super) async fn install<R: Runtime>(
             (new, Some(staged))
         }
     };
-    if let Some((staged, region)) = staged.zip(state.descriptor())
-        && new.lineage == old.lineage
-    {
-        let all = Remnant {
-            space: region.space,
-            lineage: old.lineage,
-            places: region.places,
-            is_stamped: staged.is_stamped,
-            since: state.log.runtime().now().mono,
-        };
-        state.shared.remnants().lock().keep(all, staged.places);
-    }
     state.gate.version.fetch_add(1, Ordering::SeqCst);
     let mut rest = switch(state, meta, new, staged).map_err(|error| state.failed(error))?;
     while let Some(merge) = rest {
@@ -153,14 +149,15 @@ fn switch<R: Runtime>(
     staged: Option<StagedDifference>,
 ) -> Result<Option<Merge>, StoreError> {
     let (db, mut record, mut rest) = (state.shared.db(), state.record(), None);
+    let (view, mut batch) = (db.view()?, db.begin()?);
+    let remnants = state.remnants_after_install(&view, &mut batch, new, staged.as_ref())?;
     (record.lineage, record.share) = (new.lineage, new.share);
     record.applied = meta.last_log_id;
     record.membership = meta.last_membership.clone();
-    let mut batch = db.begin()?;
     batch.set_group(state.group, record.applied_index(), &record.encode())?;
     if let Some(mut staged) = staged {
         let mut merge = Merge::new(staged);
-        if !merge.step(&db.view()?, &mut batch)? {
+        if !merge.step(&view, &mut batch)? {
             (staged.is_merging, rest) = (true, Some(merge));
             staging::set(&mut batch, staged.changes, Some(staged))?;
         }
@@ -169,14 +166,37 @@ fn switch<R: Runtime>(
         let now = state.log.runtime().now().mono;
         let kv = BatchKv::new(batch.lineage(new.lineage)?, new);
         let is_data = polyfs_region::descriptor(&kv).is_ok_and(|it| it.space == Space::Data);
-        state.shared.timeline().note_snapshot(is_data, now);
+        let files = staged.and_then(|it| changed_files(&view, &it));
+        let mut timeline = state.shared.timeline();
+        timeline.note_files(files.as_deref().unwrap_or_default(), now);
+        timeline.note_snapshot(is_data || files.is_some(), now);
     }
-    batch.commit()?;
+    state
+        .shared
+        .commit_with_remnants(batch, remnants, Some((state.group, record.replica)))?;
     let mut by_snapshot = state.shared.inner.by_snapshot.lock();
     by_snapshot.insert(state.group, record.applied_index());
     *state.record.lock() = record;
     state.shared.mark_changed();
     Ok(rest)
+}
+
+/// The files with chunks whose inodes a difference changes, and their ctimes. `None` if any file may have changed.
+fn changed_files<D: Dir>(
+    view: &StateView<D>,
+    staged: &StagedDifference,
+) -> Option<Vec<(Ino, Timestamp)>> {
+    staged.base?;
+    let (from, to) = key::all_of(Kind::Inode);
+    let inodes = view.scan(staged.changes, &from, Some(&to), DATED_FILES_MAX);
+    let mut files = Vec::new();
+    for (key, value) in inodes.ok().filter(|it| it.len() < DATED_FILES_MAX)? {
+        let inode = Inode::from_stored(&value).ok()?;
+        if inode.mapped > 0 {
+            files.push((Ino(key::number(&key, 0)?), inode.ctime));
+        }
+    }
+    Some(files)
 }
 
 fn merge_more<R: Runtime>(
@@ -191,10 +211,6 @@ fn merge_more<R: Runtime>(
 }
 
 impl<R: Runtime> SharedState<R> {
-    pub(crate) fn remnants(&self) -> &Mutex<Remnants> {
-        &self.inner.remnants
-    }
-
     /// The differences that this node's replicas are receiving or merging, oldest first.
     pub(crate) fn differences(&self) -> Result<Vec<StagedDifference>, StoreError> {
         staging::list(&self.db().view()?)
@@ -220,15 +236,13 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
-    /// Deletes the differences of replicas that are gone or have caught up from a log, and unclaimed remnants of splits.
+    /// Deletes the differences of replicas that are gone or have caught up from a log.
     ///
     /// # Errors
     /// Failures of the store.
     pub async fn discard_void_differences(&self) -> Result<(), StoreError> {
         // Not `turn()`, which may pause for a checkpoint: the caller makes them.
         let _turn = self.inner.turn.lock().await;
-        let expired = self.remnants().lock().expire(self.inner.runtime.now().mono);
-        expired.into_iter().for_each(|it| self.sweep_later(it));
         for staged in self.differences()? {
             if !self
                 .record(staged.group)?

@@ -14,6 +14,7 @@ use polyfs_store::state::StoreError;
 
 use super::{SetAside, SharedState};
 use crate::holding::{Holding, Span, run_from};
+use crate::staging::remnants;
 
 /// Keys deleted in one commit, and the pause between two.
 const AT_ONCE: usize = 512;
@@ -74,7 +75,7 @@ impl<R: Runtime> SharedState<R> {
                 .iter()
                 .flat_map(crate::staging::holdings),
         );
-        all.extend(self.remnants().lock().holdings());
+        all.extend(self.remnants().iter().map(remnants::holding));
         Ok(all)
     }
 

@@ -9,6 +9,8 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::kv::ViewKv;
+use polyfs_raft::node_records::LEVEL_RECORD;
+use polyfs_raft::staging::remnants;
 use polyfs_raft::state::gone;
 use polyfs_raft::state::{Gone, SetAside, Waiting, replay};
 use polyfs_raft::store::{STATE_FILE, StoreConfig, lost_batch};
@@ -31,7 +33,6 @@ use polyfs_store::state::{Opened, StateDb, StateView, StoreError, check_database
 use polyfs_store::wal::{self, Affected, LogError, Recovery, Verdict};
 
 use super::OfflineError;
-use crate::level::LEVEL;
 use crate::peers::PEERS;
 
 /// Missing data files are padded up to about this file number.
@@ -42,6 +43,7 @@ pub struct Image<K: Disk> {
     /// `None` if the identity file is lost.
     pub(super) identity: Option<StoreIdentity>,
     pub(super) view: StateView<OverlayDir<K>>,
+    /// Includes the remnants.
     pub(super) replicas: Vec<(ReplicaSummary, ReplicaRecord)>,
     /// Replicas whose history diverged from their group's.
     pub(super) set_aside: Vec<(ReplicaSummary, ReplicaRecord)>,
@@ -99,7 +101,7 @@ impl<K: Disk> Image<K> {
             &BTreeMap::new(),
         )?);
         let before = opened.db.view()?;
-        let level = match before.get_node(LEVEL)? {
+        let level = match before.get_node(LEVEL_RECORD)? {
             Some(bytes) => Stored::from_stored(&bytes)?,
             None => Level::FIRST,
         };
@@ -165,7 +167,18 @@ impl<K: Disk> Image<K> {
                 image.set_aside.push((summary, record));
             }
         }
+        image.add_remnants()?;
         Ok(image)
+    }
+
+    fn add_remnants(&mut self) -> Result<(), StoreError> {
+        for remnant in remnants::list(&self.view)? {
+            let record = remnants::record(&remnant);
+            if let Some(summary) = self.summarize(remnant.group, &record) {
+                self.replicas.push((summary, record));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn state(&self, record: &ReplicaRecord) -> ViewKv<'_, OverlayDir<K>> {

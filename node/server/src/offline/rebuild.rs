@@ -15,6 +15,7 @@ use polyfs_net::replica::{Membership, StoredMembership, Vote, log_id};
 use polyfs_raft::identity::{self, RECOVERY_PLAN, StoreIdentity};
 use polyfs_raft::kv::BatchKv;
 use polyfs_raft::log::encode_id;
+use polyfs_raft::staging::remnants;
 use polyfs_raft::state::{replay, unused_lineage};
 use polyfs_raft::store::StoreConfig;
 use polyfs_raft::{checksummed_file, machines};
@@ -277,6 +278,8 @@ fn rebuild_state<D: Dir>(
     for (group, record) in new {
         batch.set_group(group, last_applied(&record).1, &record.encode())?;
     }
+    // A voter may now own the keys of a remnant.
+    remnants::save(&mut batch, &[])?;
     batch.set_node(PEERS, &peers(&master).to_stored())?;
     batch.set_node(bootstrap::BOOTSTRAPPED, &[1])?;
     batch.set_node(RECOVERED, &plan.cluster.to_stored())?;
@@ -293,13 +296,18 @@ fn build_voter<D: Dir>(
     let own = unused_lineage(db, Lineage(0))?;
     let mut record = ReplicaRecord::blank(plan.voter.replica, own);
     record.applied = Some(log_id(plan.start.0, plan.start.1));
+    let kept = remnants::list(&db.view()?)?;
     let (mut batch, mut inherited) = (db.begin()?, Vec::new());
     if let (Some((group, last)), Some(places)) = (plan.source, plan.places) {
-        let source = old.get(&group).filter(|it| last_applied(it) == last);
+        let replica = old.get(&group).filter(|it| last_applied(it) == last);
+        let remnant = kept
+            .iter()
+            .find(|it| (it.group, it.applied) == (group, last) && it.region.places.covers(places));
+        let source = replica.cloned().or_else(|| remnant.map(remnants::record));
         let source = source.ok_or(OfflineError::Changed(group))?;
         (record.lineage, record.share) = (source.lineage, source.share);
         if group != plan.group {
-            // Part of a wider replica: it shares the lineage, as after a split.
+            // A remnant, or part of a wider replica: it shares the lineage, as after a split.
             let wider = BatchKv::new(batch.lineage(source.lineage)?, source.holding());
             inherited = wider.scan(&[0], &[Kind::Inode as u8], usize::MAX)?;
             record.share = Some(Share { places, own });

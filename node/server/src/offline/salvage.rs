@@ -15,7 +15,7 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
 use polyfs_schema::place::{Cookie, Ino, Place, Places};
-use polyfs_schema::request::ChunkName;
+use polyfs_schema::request::{ChunkName, Space};
 use polyfs_store::disk::Disk;
 
 use super::regions::{Regions, Source};
@@ -106,13 +106,20 @@ impl<'a, K: Disk> Salvage<'a, K> {
     /// Whether the images hold a quorum of each of their groups, and so every acknowledged change to them.
     #[must_use]
     pub fn has_quorums(&self) -> bool {
-        let all = || {
-            self.images
+        let replicas = self.images.iter().flat_map(|it| &it.replicas);
+        let all: Vec<_> = replicas.map(|it| &it.0).collect();
+        let mut tiles = [Space::Meta, Space::Data]
+            .into_iter()
+            .flat_map(|space| polyfs_recovery::tiles(space, &all));
+        let lacks_group = tiles.any(|tile| {
+            tile.sources
+                .first()
+                .is_some_and(|best| all[*best].is_remnant())
+        });
+        !lacks_group
+            && all
                 .iter()
-                .flat_map(|it| &it.replicas)
-                .map(|it| &it.0)
-        };
-        all().all(|replica| replica.has_quorum(all()))
+                .all(|it| it.is_remnant() || it.has_quorum(all.iter().copied()))
     }
 
     /// Copies every volume.

@@ -8,7 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
+use polyfs_raft::node_records::HORIZONS_RECORD;
 use polyfs_raft::replica::Replica;
+use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
@@ -23,7 +25,6 @@ use crate::groups::Groups;
 use crate::master_client::MasterClient;
 use crate::scan_interval::scan_interval;
 
-const RECORD: &str = "horizons";
 /// The last save is at least this long after a change, so that every replica has had a heartbeat since.
 const SETTLE_TIME: Duration = Duration::from_millis(1500);
 /// The least time between samples.
@@ -67,7 +68,7 @@ impl<R: Runtime> HorizonTracker<R> {
 
     /// Loads the record. Without a valid one, stale mounts only report a greater age.
     pub(crate) fn load(&self) -> Result<(), NodeError> {
-        if let Some(bytes) = self.context.read_record(RECORD)?
+        if let Some(bytes) = self.context.read_record(HORIZONS_RECORD)?
             && !planted!("horizons_forgotten")
         {
             *self.known.lock() = Horizons::from_stored(&bytes).unwrap_or_default();
@@ -117,7 +118,12 @@ impl<R: Runtime> HorizonTracker<R> {
         {
             self.context.state().timeline().request_save();
             let bytes = self.known.lock().to_stored();
-            if let Err(error) = self.context.state().set_node_unpaced(RECORD, &bytes).await {
+            if let Err(error) = self
+                .context
+                .state()
+                .set_node_unpaced(HORIZONS_RECORD, &bytes)
+                .await
+            {
                 tracing::info!(%error, "cannot save the horizons of the replicas");
             }
         }
@@ -157,8 +163,9 @@ impl<R: Runtime> HorizonTracker<R> {
             .iter()
             .map(|it| (it.replica().group(), it.replica().id()))
             .collect();
-        let opening = Vec::from_iter(children.iter().map(|it| it.birth.group));
-        self.context.state().timeline().prune(&open, &opening);
+        let mut others = Vec::from_iter(children.iter().map(|it| it.birth.group));
+        others.extend(self.context.state().remnants().iter().map(Remnant::alias));
+        self.context.state().timeline().prune(&open, &others);
         is_busy
     }
 }

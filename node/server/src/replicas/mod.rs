@@ -14,6 +14,7 @@ pub(crate) mod log_compaction;
 pub(crate) mod log_ends;
 pub(crate) mod marks;
 mod pool_regions;
+pub(crate) mod remnant_gc;
 pub(crate) mod replica_gc;
 pub(crate) mod scrub;
 pub(crate) mod shutdown;
