@@ -87,13 +87,17 @@ impl Connection {
         })
     }
 
+    pub(crate) const fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
     /// The volume's files.
     pub fn remote(&self) -> Arc<dyn Remote> {
         self.tree.clone()
     }
 
     /// Identifies the volume's history. A restore, a clone and a recovered cluster each get a new value. A copy that has
-    /// replaced the volume shares it with the original; the generation counter shows which of them is behind.
+    /// replaced the volume shares it with the original.
     pub fn identity(&self) -> String {
         self.identity.clone()
     }

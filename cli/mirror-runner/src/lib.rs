@@ -90,6 +90,9 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     }
     let state = State::locate(options, &connection.identity(), &target)?;
     check_paths(options, &connection, &target, state.path())?;
+    if !options.reset {
+        state.check_volume(connection.volume(), &options.volume)?;
+    }
     let names = state.volume_names();
     if options.dry_run {
         let base = if options.reset {
@@ -111,6 +114,7 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     if options.reset {
         state.clear()?;
     }
+    state.set_volume(connection.volume())?;
     state.add_volume_name(&options.volume)?;
     let (journal, base) = state.open_journal()?;
     let mut engine = engine(connection.remote(), base, Box::new(journal), &names)?;

@@ -10,6 +10,7 @@ use polyfs_change_feed::Cursor;
 use polyfs_cli_support::output::usage;
 use polyfs_mirror::{Base, FileJournal, Version};
 use polyfs_remotes::Target;
+use polyfs_schema::ids::VolumeId;
 
 use crate::config::MirrorConfig;
 use crate::session::if_present;
@@ -17,6 +18,7 @@ use crate::session::if_present;
 const JOURNAL: &str = "journal";
 const CURSOR: &str = "cursor";
 const NAMES: &str = "volume-names";
+const VOLUME: &str = "volume-id";
 /// A killed runner keeps its lock until its disk writes have returned.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -139,10 +141,38 @@ impl State {
             return Ok(());
         }
         names.push(name.into());
-        let temporary = self.0.join("volume-names.new");
-        fs::write(&temporary, names.join("\n"))
+        self.replace(NAMES, &names.join("\n"))
+    }
+
+    /// The volume that was mirrored last. It differs from the current one after `volume copy`.
+    fn volume(&self) -> Option<VolumeId> {
+        let text = fs::read_to_string(self.0.join(VOLUME)).ok()?;
+        text.parse().ok().map(VolumeId)
+    }
+
+    /// Fails if the history has passed to a copy of `volume`. The target may have newer files, which the mirror would delete.
+    pub(crate) fn check_volume(&self, volume: VolumeId, name: &str) -> anyhow::Result<()> {
+        // A copy has a higher ID than its original.
+        if self.volume().is_some_and(|last| last > volume) {
+            bail!(
+                "volume {name} was replaced by a copy, which has been mirrored to this target since; mirror the copy, or start again with --reset"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_volume(&self, volume: VolumeId) -> anyhow::Result<()> {
+        match self.volume() == Some(volume) {
+            true => Ok(()),
+            false => self.replace(VOLUME, &volume.0.to_string()),
+        }
+    }
+
+    fn replace(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        let temporary = self.0.join(format!("{name}.new"));
+        fs::write(&temporary, text)
             .and_then(|()| File::open(&temporary)?.sync_all())
-            .and_then(|()| fs::rename(&temporary, self.0.join(NAMES)))
+            .and_then(|()| fs::rename(&temporary, self.0.join(name)))
             .with_context(|| format!("cannot write {}", temporary.display()))
     }
 
@@ -180,6 +210,21 @@ fn default_directory() -> anyhow::Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use super::{State, VolumeId};
+
+    #[test]
+    fn the_history_never_returns_from_a_copy_to_its_original() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = State(directory.path().into());
+        let (original, copy) = (VolumeId(2), VolumeId(7));
+        for volume in [original, copy] {
+            state.check_volume(volume, "db").unwrap();
+            state.set_volume(volume).unwrap();
+        }
+        state.check_volume(copy, "db").unwrap();
+        assert!(state.check_volume(original, "db.before-copy-1").is_err());
+    }
+
     #[test]
     fn state_is_named_by_a_blake3_prefix() {
         assert_eq!(
