@@ -54,6 +54,8 @@ pub(super) async fn find_or_create(
     let (access, staged) = (plan.access, staged_name(plan, name));
     let on_wait =
         |_: &VolumeInfo| output::notice("waiting for the session of an earlier copy to expire");
+    // A copy that was killed after it published its result has left some, and the name now exists.
+    remove_unused_snapshots(access, plan.source.id).await;
     match staging::discard_others(access, name, Some(&staged), &on_wait).await {
         Err(VolumeError::Exists(_)) if is_in_place => {}
         Err(VolumeError::Exists(_)) => {
