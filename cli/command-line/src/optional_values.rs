@@ -16,8 +16,12 @@ pub(crate) fn join(mut words: Vec<OsString>, tree: fn() -> clap::Command) -> Vec
     {
         let is_among = |all: &[&str]| all.iter().any(|it| value.eq_ignore_ascii_case(it));
         let is_complete = || tree().try_get_matches_from(&words[..=at]).is_ok();
+        // `create --local 1` names a volume.
+        let is_name = || {
+            is_among(&["0", "1"]) && !is_complete() && tree().try_get_matches_from(&words).is_ok()
+        };
         if SWITCHES.iter().any(|it| flag == it)
-            && (is_among(&WORDS) || is_among(&LETTERS) && is_complete())
+            && (is_among(&WORDS) && !is_name() || is_among(&LETTERS) && is_complete())
         {
             let value = words.remove(at + 1);
             words[at].push("=");
@@ -56,6 +60,7 @@ mod tests {
             "copy x --local new",
             "copy --local t new",
             "clone a --exclusive n",
+            "create --exclusive 1",
             "create --local -- 0",
             "create -- --local 0",
         ] {
