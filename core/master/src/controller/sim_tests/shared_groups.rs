@@ -11,8 +11,8 @@ use polyfs_schema::volume::{
 
 use super::super::health::Verdict;
 use super::super::*;
-use super::stable;
 use super::world::World;
+use super::{join, stable};
 
 const FIVE: Policy = Policy::new(Replicas::Count(5), None, false);
 
@@ -114,6 +114,20 @@ fn shared_groups_wait_for_the_node_that_separates_five_voters() {
         assert!((0..=2).all(|it| world.voters(GroupId(it)).len() == 5));
         assert_eq!(world.health().why, Vec::<String>::new());
     }
+}
+
+#[test]
+fn a_master_with_copies_leaves_its_zone_when_other_zones_join_together() {
+    let mut world = cluster(1, "abc", "xxx");
+    world.create("all", Policy::new(Replicas::All, None, false));
+    world.run(100);
+    for (node, zone) in (4..).zip(["y", "y", "z", "z"]) {
+        join(&mut world, node);
+        let joined = world.state.nodes.get_mut(&NodeId(node));
+        joined.expect("it has joined").zone = zone.into();
+    }
+    world.run(1000);
+    assert!((0..=2).all(|it| survives(&world, GroupId(it), &[1, 2, 3])));
 }
 
 #[test]
