@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 
 use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 use polyfs_schema::pool::{
@@ -152,6 +153,10 @@ fn deciding_reader(
 ) -> Option<VolumeId> {
     let phase = |id| state.catalog.get(id).map(|it| it.phase);
     let is_live = |id: &VolumeId| phase(*id).is_some_and(Phase::is_live);
+    // Data would move back and forth as masters of different releases take turns.
+    if state.level < Level::POLICY_DOMAINS {
+        return (readers.iter().copied()).max_by_key(|id| (is_live(id), *id == owner));
+    }
     let live = || readers.iter().copied().filter(is_live);
     let original = |id| {
         let restores = state.catalog.clones().get(&id).and_then(|it| it.restores);
