@@ -174,7 +174,7 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.nodes[3].kill()
     with ThreadPoolExecutor() as pool:
         fsck = pool.submit(run, "fsck --json", 1)
-        until("status names it", lambda: "scratch" in str(status()["why"]), 0.5)
+        until("status names it", lambda: any("only replica of the data of scratch" in it for it in status()["why"]), 0.5)
         readers = [
             pool.submit(run, words, 1, "data of volume scratch is unavailable")
             for words in (
@@ -218,7 +218,8 @@ def check_commands() -> None:
 def paused_copy() -> Process:
     def is_filling() -> bool:
         volumes = json.loads(run("volume list --json"))
-        return any("importing" in it["name"] and it["mounts"] for it in volumes)
+        is_staged = any("importing" in it["name"] and it["mounts"] for it in volumes)
+        return is_staged and "volume-copy-" in run("snapshot list default")
 
     copy = spawn("volume copy default --replicas all")
     until("a running copy", is_filling, 0)
@@ -236,6 +237,10 @@ def check_interrupted_copies(cluster: Cluster) -> None:
     cluster.unmount("default")
     copy.send_signal(signal.SIGCONT)
     assert copy.wait() == 1 and "was not replaced" in Path("log").read_text()
+    # The next copy would otherwise resume, and could end before it is killed.
+    for it in json.loads(run("volume list --json")):
+        if "importing" in it["name"]:
+            run(f"volume remove {it['name']} --now")
     paused_copy().kill()
     assert volume("show default")["policy"] is None
     run("volume copy default --replicas all")

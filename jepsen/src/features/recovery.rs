@@ -160,7 +160,7 @@ fn recover(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<(Damage, 
         ];
         finished = offline(deployment, &arguments, survivors)?;
         let loses_metadata =
-            |line: &str| line.contains("NO SURVIVING REPLICA") && !line.contains("(file content)");
+            |line: &str| line.contains("NO SURVIVING REPLICA") && !line.contains("(file content");
         if finished.text.lines().any(loses_metadata) {
             damage = Damage::Files;
         }

@@ -15,9 +15,11 @@ use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::erasure::Block;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::messages::HealthReason;
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
+use polyfs_schema::status::Verdict;
 use polyfs_sim_tests::cluster::testbed::Testbed;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -268,5 +270,16 @@ impl Cluster {
             stored.extend(shards.iter().map(|it| format!("{it:?} on node {number}")));
         }
         stored
+    }
+}
+
+/// Whether nothing is left to repair. Clones with conflicting policies stay degraded until one of them is copied.
+pub(super) fn is_repaired(status: &ClusterStatus) -> bool {
+    let is_conflict = |it: &HealthReason| matches!(it, HealthReason::BorrowedData { .. });
+    let reasons = status.reasons();
+    match status.health {
+        Verdict::Ok => true,
+        Verdict::Degraded => !reasons.is_empty() && reasons.iter().all(is_conflict),
+        Verdict::Unavailable => false,
     }
 }

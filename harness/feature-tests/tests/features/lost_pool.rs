@@ -7,9 +7,8 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::security::Principal;
-use polyfs_schema::status::Verdict;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, is_repaired};
 use super::feature::Feature;
 use super::model::Edit;
 use super::mount::{Mode, Mount};
@@ -174,7 +173,7 @@ async fn until_healthy(cluster: &Cluster) {
     loop {
         let status = cluster.settle().await;
         let unreported = cluster.admin.unreported_regions().await;
-        if status.health == Verdict::Ok && unreported == 0 {
+        if is_repaired(&status) && unreported == 0 {
             return;
         }
         let is_in_time = cluster.world().now().as_secs() < deadline;

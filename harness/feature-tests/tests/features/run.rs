@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, join, select};
-use polyfs_master::controller::health::Verdict;
 use polyfs_model::failure::said;
 use polyfs_model::marks::Marks;
 use polyfs_net::log_event::LogEvent;
@@ -22,7 +21,7 @@ use polyfs_schema::security::Principal;
 use polyfs_sim_tests::cluster::testbed::Testbed;
 use polyfs_sim_tests::cluster::{Fault, Plan};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, is_repaired};
 use super::feature::{self, Feature};
 use super::journal::Journal;
 use super::model::{CHUNK, Edit};
@@ -284,7 +283,7 @@ async fn restart_and_verify(workload: &mut Workload) {
         let (status, findings) = (cluster.settle().await, cluster.admin.fsck().await);
         // A node that was rolled back lacks shards until they are rebuilt.
         let is_repairing = findings.iter().all(|it| it.kind() == "shard-damaged");
-        if status.health == Verdict::Ok && findings.is_empty() {
+        if is_repaired(&status) && findings.is_empty() {
             return;
         } else if !is_repairing || cluster.world().now() > deadline {
             let what = format!("unhealthy at the end: {findings:?}, {:?}", status.why);
