@@ -150,7 +150,7 @@ pub enum PolicyError {
     },
     /// The data that the volume borrows cannot get its replicas on another volume's disks. Level 10.
     #[error(
-        "these replicas need more nodes than have the tag {tag}, where volume {volume} keeps the data that it shares with this one: change the disks of {volume} first, or use `polyfs volume copy`"
+        "these replicas need more nodes than have the tag {tag}, where volume {volume} keeps the data that it shares with this one: change the disks of {volume} first, or use `polyfs volume copy NAME --replicas N`"
     )]
     SharedDisks {
         /// The volume whose disks that data follows.
