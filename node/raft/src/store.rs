@@ -35,10 +35,6 @@ use crate::state::ReplicaRecord;
 
 /// The file name of the state database.
 pub const STATE_FILE: &str = "state.redb";
-/// The node record with the cluster's feature level. Its format never changes, since every release must be able to read it.
-pub const LEVEL_RECORD: &str = "level";
-/// The node record with the estimated horizons of the replicas.
-pub const HORIZONS_RECORD: &str = "horizons";
 /// How errors name a missing file.
 const LOG_FILE: &str = "a file of the log (log-*)";
 const DATA_FILE: &str = "a data file (data-*), or the end of one,";

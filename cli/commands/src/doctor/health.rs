@@ -94,6 +94,9 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
     if let Some(remedy) = partial_failure_fix(facts, reason) {
         return Some(fail(remedy));
     }
+    if let Some(advice) = policy_advice(reason) {
+        return Some(warning((advice, "polyfs volume set --help")));
+    }
     Some(match reason {
         HealthReason::NodeUnreachable { .. }
         | HealthReason::NodesUnreachable { .. }
@@ -166,13 +169,6 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "If its data is gone, remove the old node.",
             &format!("polyfs node remove {node}"),
         )),
-        HealthReason::TooFewNodes { .. }
-        | HealthReason::TooFewTagged { .. }
-        | HealthReason::TooFewDomains { .. }
-        | HealthReason::TooManyNodes { .. } => warning((
-            "Change the nodes or the policy.",
-            "polyfs volume set --help",
-        )),
         HealthReason::VolumesUnderReplicated { .. }
         | HealthReason::WrongDisks { .. }
         | HealthReason::CopiesBehind { .. } => warning((
@@ -182,13 +178,23 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         HealthReason::CopyOnlyVoters { .. } => warn(Remedy::AddNode(
             "Keep those nodes running. If their votes do not move, add a node.",
         )),
-        HealthReason::SealingOverridden { .. } => warning((
-            "Change the policy, or set --erasure-after off.",
-            "polyfs volume set --help",
-        )),
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
         _ => warn(slowness_fix(reason).unwrap_or_else(|| redundancy_fix(facts, reason))),
     })
+}
+
+/// The advice for a policy that the cluster cannot meet.
+const fn policy_advice(reason: &HealthReason) -> Option<&'static str> {
+    match reason {
+        HealthReason::TooFewNodes { .. }
+        | HealthReason::TooFewTagged { .. }
+        | HealthReason::TooFewDomains { .. }
+        | HealthReason::TooManyNodes { .. } => Some("Change the nodes or the policy."),
+        HealthReason::SealingOverridden { .. } => {
+            Some("Change the policy, or set --erasure-after off.")
+        }
+        _ => None,
+    }
 }
 
 /// The fix for an outage that starting nodes would not end.
