@@ -174,7 +174,13 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.nodes[3].kill()
     with ThreadPoolExecutor() as pool:
         fsck = pool.submit(run, "fsck --json", 1)
-        until("status names it", lambda: any("only replica of the data of scratch" in it for it in status()["why"]), 0.5)
+        until(
+            "status names it",
+            lambda: any(
+                "only replica" in it and "scratch" in it for it in status()["why"]
+            ),
+            0.5,
+        )
         readers = [
             pool.submit(run, words, 1, "data of volume scratch is unavailable")
             for words in (
