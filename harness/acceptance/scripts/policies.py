@@ -120,6 +120,19 @@ def check_backup(cluster: Cluster, db: Tree) -> None:
     passed("incremental backup and restore")
 
 
+def await_move(name: str, holders: list[int], leader: int) -> None:
+    """The nodes alone do not show the end of a move away from borrowed data."""
+
+    def has_ended() -> bool:
+        placement = volume(f"show {name}")["placement"]
+        now = status()
+        is_led = leader in placement["leaders"]
+        return is_led and not now["moves"] and "wrong_disks" not in now["codes"]
+
+    await_nodes(name, holders)
+    until("the end of the move", has_ended, 0.5)
+
+
 def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     run("volume clone db scratch --replicas 1 --local=false")
     scratch = cluster.mount("scratch")
@@ -128,7 +141,7 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     run("volume set scratch --disks bulk")
     # The data that it borrows stays on the disks of db.
     holders = [*tagged("ssd"), hdd]
-    await_nodes("scratch", holders)
+    await_move("scratch", holders, hdd)
     assert volume("show scratch")["placement"]["health"] == "degraded"
     assert "borrowed_data" in status()["codes"]
     assert scratch.get("file") == db.get("file")
@@ -141,7 +154,7 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.unmount("scratch")
     run(f"node undrain {hdd}")
     run("volume set scratch --disks bulk")
-    await_nodes("scratch", holders)
+    await_move("scratch", holders, hdd)
     assert "all is well" in run("fsck")
     passed("a clone moves between disks; ok-to-stop, drain and fsck")
 
