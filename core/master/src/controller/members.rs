@@ -174,7 +174,8 @@ impl Plan<'_, '_> {
             chosen.push(fit.swap_remove(best));
         }
         // Placement separates new replicas, but copies arrive in any order.
-        let awaits_copies = chosen.len() + fit.len() < self.survey.tiers[info.goal.tier].usable;
+        let arrived = chosen.iter().chain(&fit).filter(|held| is_healthy(held));
+        let awaits_copies = arrived.count() < self.survey.tiers[info.goal.tier].usable;
         if info.goal.is_everywhere && awaits_copies && (3..target_voters).contains(&current.len()) {
             let tier = &self.survey.tiers[info.goal.tier].topology;
             let own = Topology::new(chosen.iter().map(|held| domain(held)));
