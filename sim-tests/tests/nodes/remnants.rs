@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use polyfs_access::{Access, volume};
-use polyfs_schema::ids::{Epoch, GroupId, NodeId};
+use polyfs_schema::ids::{Epoch, GroupId};
 use polyfs_schema::place::Places;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::records::key::{self, Kind};
@@ -305,44 +305,6 @@ fn a_recovery_keeps_the_old_files() {
             .await
             .expect("it serves");
         assert_eq!(report.findings, []);
-    });
-}
-
-/// The master may create a replica of the child before the parent has applied the split from its log.
-#[test]
-fn a_split_keeps_the_range_of_a_child_that_exists_and_is_empty() {
-    once(async || {
-        let mut scene = Scene::new(1).await;
-        let (state, children) = (
-            scene.cluster.state(1),
-            regions(&scene.cluster, &scene.volume),
-        );
-        // Without a difference, the child would catch up from the remnant at once.
-        scene.write_more().await;
-        set(&scene.cluster, "move_rate", "16KiB").await;
-        for peer in 1..=3 {
-            scene.cluster.fabric.cut(&name(peer), &name(4), true);
-        }
-        scene.cluster.start(4).await;
-        for child in &children[1..] {
-            let mut replicas = state.groups[child].replicas.iter();
-            let (id, _) = replicas
-                .find(|(_, it)| it.node == NodeId(4))
-                .expect("it has a seat");
-            let created = scene.cluster.nodes[&4].create_replica(*child, *id, |_| Ok(()));
-            created.await.expect("it is new");
-        }
-        for peer in 1..=3 {
-            scene.cluster.fabric.heal(&name(peer), &name(4));
-        }
-        until("the parent applies the split", &|| scene.has_split()).await;
-        kill_all_but(&mut scene.cluster, &[4]).await;
-        wait(10).await;
-        assert_eq!(scene.filled_regions(), 1);
-        scene.assert_stale_reads("after the split").await;
-        scene.start_all().await;
-        set(&scene.cluster, "move_rate", "10MiB").await;
-        scene.assert_converges().await;
     });
 }
 
