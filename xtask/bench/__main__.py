@@ -12,6 +12,7 @@ from .commands import Failure
 from .counts import measure
 from .options import executable
 from .topology import run as topology
+from .wear import run as wear
 
 
 def main() -> int:
@@ -30,6 +31,7 @@ def main() -> int:
         ("faults", faults.__doc__, faults.add_options, faults.main),
         ("capacity", capacity.__doc__, capacity.add_options, capacity.main),
         ("topology", topology.__doc__, topology.add_options, topology.main),
+        ("wear", wear.__doc__, wear.add_options, wear.main),
     ):
         summary = (description or "").partition("\n")[0]
         tool = tools.add_parser(name, parents=[common], help=summary, description=description)

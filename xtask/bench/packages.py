@@ -18,6 +18,8 @@ DEBIAN = {
     "postgresql": ["postgresql"],
     "mariadb": ["mariadb-server", "sysbench"],
     "perf": ["linux-perf"],
+    "ext4": ["e2fsprogs"],
+    "btrfs": ["btrfs-progs"],
     "bindfs": ["bindfs"],
     "glusterfs": ["glusterfs-server", "glusterfs-client"],
     "moosefs": ["moosefs-master", "moosefs-chunkserver", "moosefs-client", "moosefs-cli"],

@@ -73,6 +73,8 @@ enum Tool {
     Capacity,
     /// Databases and copies on three emulated hosts, with network and sync delays
     Topology,
+    /// What light, steady work costs the nodes' disks and links
+    Wear,
 }
 
 impl Tool {
@@ -85,6 +87,7 @@ impl Tool {
             Self::Faults => "faults",
             Self::Capacity => "capacity",
             Self::Topology => "topology",
+            Self::Wear => "wear",
         }
     }
 }
@@ -148,8 +151,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
     let is_comparison = arguments.tool == Tool::Compare;
     ensure!(
-        !matches!(arguments.tool, Tool::Idle | Tool::Faults | Tool::Capacity)
-            || !(arguments.report || arguments.write),
+        !matches!(
+            arguments.tool,
+            Tool::Idle | Tool::Faults | Tool::Capacity | Tool::Wear
+        ) || !(arguments.report || arguments.write),
         "--report and --write apply only to `compare`, `ratios`, `counts` and `topology`"
     );
     if arguments.more.iter().any(|word| word == "--help") {

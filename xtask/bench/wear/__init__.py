@@ -1,0 +1,1 @@
+"""What light, steady work costs the nodes' disks and links."""
