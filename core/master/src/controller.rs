@@ -275,7 +275,10 @@ impl Controller {
 
     /// Records the verdict of a node's failure detector. Repeated with each heartbeat.
     pub fn record_condition(&mut self, now: Instant, node: NodeId, condition: Condition) {
-        self.conditions.record(now, node, condition);
+        if self.conditions.record(now, node, condition) {
+            // Its leaders must leave at once.
+            self.next_pass = self.next_pass.min(now);
+        }
     }
 
     /// The reason that names a node as an outlier, and whether that degrades the cluster.

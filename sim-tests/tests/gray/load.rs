@@ -1,12 +1,15 @@
 //! A mount under a steady load: fsyncs of a locked file, large writes, creates, cold reads and checks of another mount's lock.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::channel::oneshot;
+use openraft_rt::AsyncRuntime as _;
 use polyfs_access::Access;
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as driver, ClientHandle};
 use polyfs_model::availability::{Failure, Kind, Record, Worker};
-use polyfs_net::Runtime as _;
+use polyfs_net::Runtime;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;
@@ -90,12 +93,19 @@ fn create(dir: Ino, name: String) -> Call {
 }
 
 async fn call(client: &ClientHandle, call: Call) -> Outcome {
-    let (done, outcome) = oneshot::channel();
-    client.call(call, Box::new(move |outcome| drop(done.send(outcome))));
-    match outcome.await {
-        Ok(outcome) => outcome,
-        // The process is ending.
-        Err(oneshot::Canceled) => std::future::pending().await,
+    let ino = match call {
+        Call::Read { ino, .. } | Call::Write { ino, .. } | Call::Sync { ino, .. } => Some(ino),
+        _ => None,
+    };
+    let (done, mut outcome) = oneshot::channel();
+    let id = client.call(call, Box::new(move |outcome| drop(done.send(outcome))));
+    loop {
+        match <SimRuntime as Runtime>::Async::timeout(Duration::from_secs(1), &mut outcome).await {
+            Ok(Ok(outcome)) => return outcome,
+            // The process is ending.
+            Ok(Err(oneshot::Canceled)) => return std::future::pending().await,
+            Err(_) => tracing::info!(?id, ?ino, wait = ?client.wait_of(id, ino), "a call waits"),
+        }
     }
 }
 

@@ -88,7 +88,9 @@ fn start_operator(bed: &Testbed, record: Record) -> (Process, impl Future<Output
         access.runtime().clone().spawn(async move {
             loop {
                 let began = true_time();
-                let verdict = match status::look(&access).await {
+                let (view, reasons) = status::look_with_reasons(&access).await;
+                tracing::info!(?began, ?reasons, "status");
+                let verdict = match view {
                     ClusterView::Cluster(status) => status.health,
                     ClusterView::Headless(_) => Verdict::Unavailable,
                 };

@@ -2,7 +2,7 @@
 //!
 //! These are not the cluster's fault, and do not count:
 //!
-//! * the time before this process was paused or its session lapsed
+//! * the time before this process was paused, and that before its session was restored if the request then completes soon
 //! * waits for another mount's lease or lock, and for free space
 //! * waits in the mount's own queues, where the requests ahead count instead
 //! * requests that no call depends on
@@ -27,6 +27,8 @@ use crate::ids::RequestId;
 
 /// While requests are open, the driver ticks every second. A gap this long is a pause of the process.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
+/// After a lapse of the session, the requests that it has held up are answered within this time.
+const RESUMPTION_TIME: Duration = Duration::from_secs(3);
 /// A failure is reported for this long, unless its region serves such a request again.
 const FAILURE_LIFE: Duration = Duration::from_secs(10);
 /// A leader that makes a request wait for another mount refuses it at least this often.
@@ -56,12 +58,14 @@ pub(crate) struct Troubles {
     last_input: Instant,
     /// No wait began before this.
     resumed: Instant,
+    /// When the process last continued after a pause.
+    unpaused: Instant,
 }
 
 impl Troubles {
     pub(crate) fn note_input(&mut self, now: Instant) {
         if now.since(self.last_input) >= PAUSE_MIN {
-            self.resumed = now;
+            (self.resumed, self.unpaused) = (now, now);
         }
         self.last_input = now;
     }
@@ -161,7 +165,11 @@ pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
         let Some((key, since)) = wait_for_cluster(cx, *id) else {
             continue;
         };
-        let waited = now.since(since.max(troubles.resumed));
+        // A request that outlasts the outage of the master has been stuck all along.
+        let waited = now.since(match now.since(troubles.resumed) < RESUMPTION_TIME {
+            true => since.max(troubles.resumed),
+            false => since.max(troubles.unpaused),
+        });
         if waited >= STUCK_AFTER {
             let trouble = found.entry(key).or_insert(Trouble::new(key.0, key.1));
             trouble.waited = trouble.waited.max(waited);

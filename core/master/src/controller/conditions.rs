@@ -20,11 +20,14 @@ pub(super) struct Conditions(SortedMap<NodeId, (Condition, Instant)>);
 impl Conditions {
     pub(super) const NONE: Self = Self(SortedMap::new());
 
-    pub(super) fn record(&mut self, now: Instant, node: NodeId, condition: Condition) {
+    /// Returns whether the node was healthy, and is an outlier now.
+    pub(super) fn record(&mut self, now: Instant, node: NodeId, condition: Condition) -> bool {
         let known = self.0.get(&node);
         let known = known.filter(|(it, _)| it.fitness >= Fitness::Slow);
         let since = known.map_or(now, |(_, since)| *since);
-        self.0.insert(node, (condition, since));
+        let before = self.0.insert(node, (condition, since));
+        condition.fitness >= Fitness::Slow
+            && before.is_some_and(|it| it.0.fitness == Fitness::Healthy)
     }
 
     pub(super) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {

@@ -159,9 +159,11 @@ impl Plan<'_, '_> {
             };
             let (from, to, is_region) = (leader.site, target.site, info.id != GroupId::MASTER);
             // A full node would give the leadership back at the first write.
-            let is_worth_it = !survey.controller.transferred.contains_key(&info.id)
-                && !survey.may_wait_for_mounts(info)
-                && !self.layout.is_full(to);
+            let may_move = !survey.may_wait_for_mounts(info) && !self.layout.is_full(to);
+            let last_target = survey.controller.transferred.get(&info.id).map(|it| it.1);
+            let is_worth_it = may_move && last_target.is_none();
+            // A slow node may have lost the directive, which is then repeated without the cool-down.
+            let may_escape = may_move && last_target != Some(leader.node);
             let cause = if !survey.nodes[from].is_usable {
                 Cause::LeaderDraining
             } else if info
@@ -171,7 +173,7 @@ impl Plan<'_, '_> {
                 Cause::LeaderSuspect
             } else if fitness(from) == Fitness::Stalled && fitness(to) < Fitness::Slow {
                 Cause::LeaderStalled
-            } else if fitness(from) == Fitness::Slow && fitness(to) < Fitness::Slow && is_worth_it {
+            } else if fitness(from) == Fitness::Slow && fitness(to) < Fitness::Slow && may_escape {
                 slowness_cause(survey.nodes[from].condition.map(|it| it.resource))
             } else if is_region
                 && !is_avoided(target)

@@ -14,6 +14,7 @@ use polyfs_master::controller::Directive;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::{BULK_BYTES_MIN, FIRST_REGIONS_PER_KIND, RAFT_HEARTBEAT};
 use polyfs_schema::node::Peers;
@@ -70,12 +71,14 @@ const fn is_growth(directive: &Directive) -> bool {
 
 /// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
 /// failure a second or two later than the leader, just when the failed node seems to lead too few groups.
-async fn transfer_leadership<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
+async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<R>, to: ReplicaId) {
     if leader.misses(to).await && !planted!("dead_heir") {
         tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
         return;
     }
-    if is_backlogged(links, leader, to).await {
+    // The backlog of a slow node ends only when its leaders have left, so an election is the lesser cost.
+    let is_slow = context.detector().with(|it, _| it.condition().fitness) >= Fitness::Slow;
+    if !is_slow && is_backlogged(context.links(), leader, to).await {
         tracing::info!(group = %leader.group(), %to, "leadership transfer postponed: the link to the target is backlogged");
         return;
     }
@@ -276,7 +279,7 @@ impl<R: Runtime> Directives<R> {
                 if let Some(leader) = self.groups.replica(group)
                     && !self.context.log().stands_still(group)
                 {
-                    transfer_leadership(self.context.links(), &leader, to).await;
+                    transfer_leadership(&self.context, &leader, to).await;
                 }
                 Ok(())
             }
