@@ -535,7 +535,7 @@ impl<R: Runtime> Access<R> {
         }
     }
 
-    async fn renew_members(&self) {
+    pub(crate) async fn renew_members(&self) {
         let mut nodes = self.shuffled_nodes();
         let is_on_demand = self.inner.usage.lock().is_some();
         if is_on_demand {

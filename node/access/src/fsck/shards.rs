@@ -107,6 +107,10 @@ struct Prober<R: Runtime> {
 impl<R: Runtime> Prober<R> {
     async fn probe(&self, node: NodeId, ids: &[ShardId]) -> Option<Vec<ChunkState>> {
         let timeout = self.access.links().deadline(CONTACT_TIMEOUT);
+        if !self.access.links().addresses().contains_key(&node) {
+            // It may have joined since the last refresh.
+            self.access.renew_members().await;
+        }
         for _ in 0..2 {
             // Verifying has a long timeout, which a paused node would use up.
             let contact = self.client.probe(node, ids[..1].to_vec(), false);
