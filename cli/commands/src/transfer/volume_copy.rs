@@ -129,8 +129,9 @@ async fn stage<'a>(
         None,
         kept.settings.has(Setting::Exclusive),
     );
-    let wanted = options.policy.over(extras.policy.unwrap_or(default));
     let (name, is_in_place) = (name.unwrap_or(&plan.source.record.name), name.is_none());
+    let inherited = staged::earlier_policy(plan, name).await?.or(extras.policy);
+    let wanted = options.policy.over(inherited.unwrap_or(default));
     for _ in 0..2 {
         let staged = staged::find_or_create(plan, name, is_in_place, &wanted).await?;
         let Some(passes) = Passes::open(plan, &staged).await? else {

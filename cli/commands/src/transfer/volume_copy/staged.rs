@@ -44,6 +44,17 @@ fn staged_name(plan: &Plan<'_>, name: &str) -> String {
     staging::staged_name(name, source | digest >> (u64::BITS - DIGEST_BITS))
 }
 
+/// The policy of an incomplete copy to `name`, which a resumed one keeps unless its flags say otherwise.
+pub(super) async fn earlier_policy(plan: &Plan<'_>, name: &str) -> anyhow::Result<Option<Policy>> {
+    match volume::find(plan.access, &staged_name(plan, name)).await {
+        Ok(found) if found.record.phase == Phase::Ready => {
+            Ok(policy::get(plan.access, found.id).await?)
+        }
+        Ok(_) | Err(VolumeError::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// The volume to fill for `name`. It has no quota yet, which the source may have exceeded.
 pub(super) async fn find_or_create(
     plan: &Plan<'_>,
