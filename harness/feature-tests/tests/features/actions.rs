@@ -20,8 +20,8 @@ use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
-    appends, backup, courtesy, database, default_metadata, dormancy, exclusive, import, locks,
-    lost_pool, maintenance, outage, pools, walk,
+    appends, backup, copies, copy_only, courtesy, database, default_metadata, dormancy, exclusive,
+    import, locks, lost_pool, maintenance, outage, pools, walk,
 };
 
 /// These bound the cost of a run.
@@ -107,6 +107,9 @@ pub(super) const ACTIONS: &[Action] = actions![
     purge,                  Some(Feature::Pools),     1, 0, true;
     lost_pool::lose,        Some(Feature::LostPools), 1, 0, false;
     courtesy::leave,        Some(Feature::Courtesy),  2, 0, false;
+    copies::rename,         Some(Feature::Copies),    1, 0, true;
+    copies::replace,        Some(Feature::Copies),    1, 0, true;
+    copy_only::convert,     Some(Feature::CopyOnlyNodes), 1, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.
@@ -173,7 +176,7 @@ async fn read_volume(workload: &mut Workload) {
 }
 
 /// A volume other than `default`, which is permanent under its name and under its ID.
-fn pick_removable(workload: &Workload) -> Option<VolumeId> {
+pub(super) fn pick_removable(workload: &Workload) -> Option<VolumeId> {
     let all = workload.volumes.iter();
     let others = all.filter(|(id, it)| **id != VolumeId::DEFAULT && it.name != "default");
     workload.cluster.pick(others.map(|(id, _)| *id))

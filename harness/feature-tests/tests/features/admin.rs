@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use polyfs_access::tolerance::{Depth, assess};
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
-use polyfs_access::volume::{self, declarations, erasure, staging};
+use polyfs_access::volume::{self, declarations, erasure, staging, succession};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::tolerance::Tolerance;
@@ -259,6 +259,26 @@ impl Admin {
         let restore =
             |access, name: String| async move { volume::restore(&access, &name, &name).await };
         self.retry("volume restore", name.to_owned(), restore).await;
+    }
+
+    pub(super) async fn rename(&self, id: VolumeId, name: &str) {
+        let rename = |access, (id, name): (VolumeId, String)| async move {
+            let all = volume::list(&access).await?;
+            let found = all.iter().find(|it| it.id == id).expect("it is live");
+            volume::rename(&access, found, &name).await
+        };
+        self.retry("volume rename", (id, name.to_owned()), rename)
+            .await;
+    }
+
+    /// The last steps of `volume copy` without a new name.
+    pub(super) async fn replace_by_copy(&self, old: VolumeId, new: VolumeId) {
+        let begin = |access, (old, new)| async move { succession::begin(&access, old, new).await };
+        let original = self.retry("volume copy", (old, new), begin).await;
+        let finish = |access, (original, new): (VolumeInfo, VolumeId)| async move {
+            succession::finish(&access, &original, new).await
+        };
+        self.retry("volume copy", (original, new), finish).await;
     }
 
     /// Returns once the volume is no longer listed.

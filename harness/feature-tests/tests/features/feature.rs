@@ -43,6 +43,8 @@ pub(super) enum Feature {
     Pools,
     LostPools,
     Courtesy,
+    Copies,
+    CopyOnlyNodes,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -84,6 +86,8 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Pools, 55),
     (Feature::LostPools, 15),
     (Feature::Courtesy, 30),
+    (Feature::Copies, 30),
+    (Feature::CopyOnlyNodes, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -306,6 +310,11 @@ pub(super) const MARKS: &Table = &[
             "lost volume purged",
             "recovered with pools",
         ],
+    ),
+    ("copies", &["volume renamed", "volume replaced by a copy"]),
+    (
+        "copy-only nodes",
+        &["copy-only node absent", "copy-only node held copies"],
     ),
     ("default metadata", &["volume deferred by default"]),
     (

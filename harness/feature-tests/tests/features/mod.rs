@@ -14,6 +14,8 @@ mod attribution;
 mod backup;
 mod clock_jump;
 mod cluster;
+mod copies;
+mod copy_only;
 mod courtesy;
 mod cut_off_master;
 mod database;

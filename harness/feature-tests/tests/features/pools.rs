@@ -23,7 +23,7 @@ use super::workload::{SEALABLE, SMALL, Workload};
 const CONVERGENCE_SECONDS: u64 = 120;
 
 /// The most replicas that a policy may ask for. A recovered cluster has three nodes.
-fn replicas_max(cluster: &Cluster) -> usize {
+pub(super) fn replicas_max(cluster: &Cluster) -> usize {
     let has_five = cluster.bed.machines().len() >= 5
         && !cluster.has(Feature::SharedMachines)
         && !cluster.has(Feature::Recover);
