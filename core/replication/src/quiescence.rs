@@ -26,7 +26,7 @@ use polyfs_schema::time::Instant;
 
 use crate::ids::LogId;
 
-/// Up to this many replicas cost a node little, and serve their first request a round trip sooner if they stay awake.
+/// Up to this many replicas cost a node little memory and CPU time. They become quiescent only to save traffic.
 const FEW_REPLICAS: usize = 8;
 /// From this many replicas on, reporting them to the master is most of an idle node's work.
 const MANY_REPLICAS: usize = 100;
@@ -218,16 +218,17 @@ impl<L: Copy + Eq> Quiescence<L> {
         self.replicas = replicas;
     }
 
-    /// Whether the node has enough replicas for its leaders to quiesce.
+    /// Whether the node has enough replicas for them to hibernate, and to quiesce even without followers.
     #[must_use]
     pub const fn is_worthwhile(&self) -> bool {
         self.replicas > FEW_REPLICAS
     }
 
-    /// Whether the node has many replicas, and nine in ten are quiescent.
+    /// Whether all regions of the node are quiescent, or nine in ten of many. The master group never is.
     #[must_use]
     pub const fn is_mostly_quiescent(&self) -> bool {
-        self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
+        self.quiescent > 0 && self.quiescent + 1 >= self.replicas
+            || self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
     }
 
     /// Whether the node has too many replicas to wake them at once.

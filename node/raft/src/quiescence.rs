@@ -93,7 +93,7 @@ impl QuiescentGroups {
         self.0.lock().set_replica_count(replicas);
     }
 
-    /// Whether the node has many replicas, and nine in ten are quiescent.
+    /// Whether all regions of the node are quiescent, or nine in ten of many.
     #[must_use]
     pub fn is_mostly_quiescent(&self) -> bool {
         self.0.lock().is_mostly_quiescent()
@@ -215,6 +215,15 @@ impl<R: Runtime> Replica<R> {
         }
     }
 
+    /// Wakes it, unless its node has too many replicas to keep them awake. Returns whether it has few enough.
+    pub fn wake_if_among_few(&self) -> bool {
+        let is_among_few = !self.quiet.groups.0.lock().is_worthwhile();
+        if is_among_few {
+            self.wake(RAFT_ELECTION_MIN);
+        }
+        is_among_few
+    }
+
     fn shed_load(&self, awake_for: Duration) {
         let must_suspend = self.quiet.groups.0.lock().must_suspend(awake_for);
         if must_suspend && !self.is_quiet() {
@@ -293,10 +302,13 @@ impl<R: Runtime> Replica<R> {
     /// Quiesces a leader, if the reachable members are a quorum, have its whole log and have responded recently. `node_of`
     /// locates a member.
     pub fn quiesce_leader(&self, node_of: impl Fn(u64) -> Option<NodeId>) {
-        if self.is_quiet() || !self.quiet.groups.0.lock().is_worthwhile() {
+        if self.is_quiet() {
             return;
         }
-        let Some(replicated) = self.fully_replicated(&node_of) else {
+        let is_worthwhile = self.quiet.groups.0.lock().is_worthwhile();
+        let replicated = self.fully_replicated(&node_of);
+        let Some(replicated) = replicated.filter(|it| is_worthwhile || !it.followers.is_empty())
+        else {
             return;
         };
         polyfs_log::debug!(name: LogEvent::GroupQuiesced.name(), group = %self.group(), "group is quiescent");
@@ -552,7 +564,10 @@ impl<R: Runtime> Replica<R> {
         } else {
             HIBERNATE_AFTER
         };
-        !self.quiet.is_suspended.load(Ordering::Acquire) && self.hibernate_after(delay).await
+        let is_worthwhile = self.quiet.groups.0.lock().is_worthwhile();
+        is_worthwhile
+            && !self.quiet.is_suspended.load(Ordering::Acquire)
+            && self.hibernate_after(delay).await
     }
 
     /// The interval at which a quiescent replica should try to [hibernate](Self::hibernate).

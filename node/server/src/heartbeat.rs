@@ -32,7 +32,7 @@ use crate::replicas::marks::ReplicaMarks;
 
 /// The interval between heartbeats.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
-/// The interval for a node with many replicas, nearly all quiescent. It is well within the 2 s after which a node
+/// The interval for a node whose replicas are nearly all quiescent. It is well within the 2 s after which a node
 /// ignores directives.
 const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
 /// The interval while the master of a new cluster waits for the effects of a directive.

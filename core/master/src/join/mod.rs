@@ -11,6 +11,7 @@
 //! The store ID and the boot number are synced before this state machine starts.
 
 mod port;
+mod renewals;
 mod rng;
 #[cfg(test)]
 mod sim_tests;
@@ -32,6 +33,7 @@ use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request, WaypointId};
 
 pub use self::port::{Config, Input, JoinAnswer, Output, Record, Waiting};
+use self::renewals::Renewals;
 pub(crate) use self::rng::Rng;
 
 /// The most addresses of other members that are stored.
@@ -40,8 +42,6 @@ pub const PEERS_MAX: usize = 64;
 pub const JOIN_DEADLINE: Duration = Duration::from_secs(5);
 /// The most redirects that a join request follows.
 const REDIRECTS_MAX: u32 = 4;
-/// The registration interval of a member that is missing from a waypoint's full address list.
-const UNLISTED_PING: Duration = Duration::from_secs(10);
 
 enum Phase {
     /// Querying the remaining waypoints, one at a time.
@@ -92,6 +92,7 @@ pub struct Join {
     joining: Option<ClusterId>,
     founded: bool,
     master_term: Option<u64>,
+    renewals: Renewals,
     outputs: VecDeque<Output>,
 }
 
@@ -128,6 +129,7 @@ impl Join {
             joining: None,
             founded: false,
             master_term: None,
+            renewals: Renewals::default(),
             outputs: VecDeque::new(),
         };
         // The previous boot may have registered its claim at any waypoint.
@@ -338,7 +340,7 @@ impl Join {
             }
             Phase::Member => {
                 self.register(now);
-                self.wake = now + WAYPOINT_PING;
+                self.wake = self.renewals.begin(now, self.config.waypoints.len());
             }
             Phase::Asking { .. } | Phase::Persisting { .. } | Phase::Preparing => {}
         }
@@ -350,7 +352,7 @@ impl Join {
         }
         match &mut self.phase {
             Phase::Asking { .. } => self.on_discovery_response(now, waypoint, reply),
-            Phase::Member => self.on_register_response(now, reply),
+            Phase::Member => self.on_register_response(waypoint, reply),
             Phase::Learning { left } => {
                 let Some(reply) = reply else {
                     return self.report_unreachable(waypoint);
@@ -736,7 +738,7 @@ impl Join {
         }
     }
 
-    fn on_register_response(&mut self, now: Instant, reply: Option<Reply>) {
+    fn on_register_response(&mut self, waypoint: usize, reply: Option<Reply>) {
         let Some(Reply {
             answer: Answer::Registered { addresses, others },
             ..
@@ -749,8 +751,9 @@ impl Join {
                 .push_back(Output::OtherCluster(cluster, address));
         }
         let own = self.config.address.clone();
-        if addresses.len() >= PEERS_MAX && !addresses.contains(&own) && self.master_term.is_none() {
-            self.wake = now + UNLISTED_PING;
+        let is_needed = addresses.contains(&own) || self.master_term.is_some();
+        if let Some(next) = self.renewals.confirm(waypoint, addresses.len(), is_needed) {
+            self.wake = self.wake.max(next);
         }
         let mut listed: Vec<String> = addresses.into_iter().filter(|a| *a != own).collect();
         listed.compact_sort();
