@@ -136,6 +136,8 @@ impl Level {
     pub const POLICY_DOMAINS: Self = Self(10);
     /// A node can hold only non-voting copies.
     pub const COPY_ONLY_NODES: Self = Self(10);
+    /// A payload of up to 2 MiB is stored in the log if the free space is too fragmented for an extent.
+    pub const SCATTERED_PAYLOADS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

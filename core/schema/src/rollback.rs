@@ -93,6 +93,24 @@ impl Ledger {
         }
     }
 
+    /// A ledger with only the peers' positions.
+    #[must_use]
+    pub fn of_peers(&self) -> Self {
+        Self {
+            peers: self.peers.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Takes over the positions of `later` that are further on in the runs that this ledger knows.
+    pub fn advance_peers(&mut self, later: &Self) {
+        for (node, known) in &mut self.peers {
+            if let Some(seen) = later.peers.get(node).filter(|it| it.run == known.run) {
+                known.sequence = known.sequence.max(seen.sequence);
+            }
+        }
+    }
+
     /// Records a loss; returns false if another peer has reported it before.
     pub fn record_loss(&mut self, seen: LogPosition) -> bool {
         let is_new = !self.lost_runs.contains(&seen.run);
@@ -162,6 +180,22 @@ mod tests {
         assert!(restored.has_lost(after, 9000));
         assert!(restored.has_lost(ledger.position(60).unwrap(), 9000));
         assert!(restored.record_loss(after) && !restored.record_loss(after));
+    }
+
+    #[test]
+    fn positions_advance_only_within_a_known_run() {
+        let at = |run, sequence| LogPosition {
+            boot: 1,
+            run,
+            sequence,
+        };
+        let ledger = |positions: [LogPosition; 3]| Ledger {
+            peers: (1..).map(NodeId).zip(positions).collect(),
+            ..Ledger::default()
+        };
+        let mut stored = ledger([at(1, 5); 3]);
+        stored.advance_peers(&ledger([at(1, 9), at(1, 2), at(2, 9)]));
+        assert_eq!(stored, ledger([at(1, 9), at(1, 5), at(1, 5)]));
     }
 
     #[test]

@@ -209,8 +209,11 @@ impl<R: Runtime> DifferenceReceiver<R> {
         let Some((space, places)) = self.progress.lock().blocked else {
             return;
         };
-        let is_in_range =
-            |it: &Remnant| it.region.space == space && it.region.places.overlap(places).is_some();
+        let is_in_range = |it: &Remnant| {
+            it.region.space == space
+                && it.region.places.overlap(places).is_some()
+                && !planted!("remnant_blocks_rebuild")
+        };
         if let Err(error) = self.state.shared.release_remnants(&is_in_range).await {
             self.state.log.health().node_failed(&error);
         }

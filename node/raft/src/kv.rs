@@ -355,6 +355,7 @@ impl<'v, D: Dir> ViewKv<'v, D> {
         let Some(map) = map.map_err(|error| self.first_error.note(error))? else {
             return Ok(None);
         };
+        self.view.note_read(part.lineage, &part.key, &map, part.len);
         if let Some(bytes) = self.waiting.take(&part, &map) {
             return Ok(Some(bytes));
         }

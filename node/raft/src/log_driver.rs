@@ -13,6 +13,7 @@
 
 mod appends;
 mod bulk;
+mod deferred;
 mod lone;
 mod mark_timer;
 mod recent_syncs;
@@ -48,6 +49,8 @@ use polyfs_store::wal::{
 pub(super) use self::appends::{NewEntry, StagedEntry, Waiter};
 use self::appends::{Pins, Staged, Stored};
 use self::bulk::{in_log, write_extents};
+use self::deferred::DeferredRecords;
+pub use self::deferred::NODE_NOTE;
 use self::lone::LonePayloads;
 use self::mark_timer::MarkTimer;
 use self::stalls::SpaceFor;
@@ -108,13 +111,14 @@ pub(super) struct LogState<R: Runtime> {
     pub(super) staged_entries: SortedMap<GroupId, SortedMap<u64, StagedEntry>>,
     next_stage: u64,
     lone: LonePayloads,
+    /// The largest payload that may go without an extent if the free space is fragmented.
+    scattered_bytes_max: usize,
     bulk: SortedMap<(GroupId, u64), Bulk>,
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
     memory: MemoryBudget,
     pins: SortedMap<ExtentRef, Pin>,
-    /// Commit indexes and log IDs that wait for the next batch, or for their entries.
-    committed: SortedMap<GroupId, (u64, Bytes)>,
+    deferred: DeferredRecords,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
     /// The disk had no space for the current batch.
@@ -220,12 +224,13 @@ impl<R: Runtime> SharedLog<R> {
             staged_entries: SortedMap::new(),
             next_stage: 0,
             lone: LonePayloads::default(),
+            scattered_bytes_max: 0,
             bulk: SortedMap::new(),
             bulk_order: VecDeque::new(),
             bulk_bytes: 0,
             memory: MemoryBudget::default(),
             pins: pins.into_iter().map(|pin| (pin.extent(), pin)).collect(),
-            committed: SortedMap::new(),
+            deferred: DeferredRecords::default(),
             last_ticket: Ticket(0),
             writing_since: None,
             is_batch_refused: false,
@@ -382,11 +387,6 @@ impl<R: Runtime> SharedLog<R> {
     /// Drops the staged entries of a replica that is out of service. Its written records stay.
     pub fn give_up(&self, group: GroupId) {
         self.log_state().unstage(group, 0);
-    }
-
-    /// Records a group's committed log ID, to be written with a later batch.
-    pub(super) fn note_committed(&self, group: GroupId, index: u64, bytes: Bytes) {
-        self.log_state().committed.insert(group, (index, bytes));
     }
 
     /// The node is shutting down, so callers stop waiting for free space.
@@ -568,28 +568,12 @@ impl<R: Runtime> LogState<R> {
         }
     }
 
-    /// Queues the committed IDs whose entries are in the index. An ID that overtook its staged entries would make the
-    /// next start apply entries that do not exist.
-    fn push_committed(&mut self) -> Result<(), LogError> {
-        for (group, (index, bytes)) in std::mem::take(&mut self.committed) {
-            let Some(state) = self.index.group(group) else {
-                continue;
-            };
-            let last = state.entries.map(|entries| entries.last);
-            let last = last.max(state.purged.map(|(purged, _)| purged));
-            if last >= Some(index) {
-                self.push(Record::Committed { group, bytes })?;
-            } else {
-                self.committed.insert(group, (index, bytes));
-            }
-        }
-        Ok(())
-    }
-
-    /// The next batch, including the pending committed IDs.
+    /// The next batch, including the deferred records.
     fn take_batch(&mut self, alone: bool) -> Result<Option<Batch>, LogError> {
         if self.index.has_work() || alone {
-            self.push_committed()?;
+            for record in self.deferred.take_ready(&self.index) {
+                self.push(record)?;
+            }
         }
         match self.index.take_batch()? {
             Some(batch) => Ok(Some(batch)),
@@ -716,9 +700,10 @@ impl<R: Runtime> Inner<R> {
                 }
                 let bytes = staged.iter().map(Staged::payload_bytes).sum();
                 let lane = Arc::clone(&self);
+                let scattered_bytes_max = self.log_state.lock().scattered_bytes_max;
                 let timer = self.detector.time(DiskWork::Payloads(bytes));
                 let written = self.runtime.blocking(Lane::Read, move || {
-                    let pins = write_extents(&lane.data, &staged);
+                    let pins = write_extents(&lane.data, &staged, scattered_bytes_max);
                     (staged, pins)
                 });
                 let (staged, pins) = timer.until(written).await;

@@ -16,6 +16,7 @@ mod misses;
 mod reads;
 mod remnants;
 mod replay;
+mod schedule;
 mod set_aside;
 mod sweep;
 mod trim;
@@ -43,6 +44,7 @@ use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
 use thiserror::Error;
 
+use self::schedule::{Change, Unsaved};
 use super::digest::Digests;
 use super::holding::Holding;
 use super::inodes::Inodes;
@@ -98,7 +100,7 @@ struct Inner<R: Runtime> {
     /// One checkpoint runs at a time, so that a caller returns only when its changes are durable, not when another
     /// caller has begun to write them.
     checkpointing: futures::lock::Mutex<()>,
-    changed: AtomicBool,
+    unsaved: Mutex<Unsaved>,
     /// The disk is full except for the reserve (P10).
     reserve_only: AtomicBool,
     /// It was still full after an attempt to refill the reserve.
@@ -165,7 +167,7 @@ impl<R: Runtime> SharedState<R> {
             crowded: Notify::default(),
             relieved: AtomicBool::new(false),
             checkpointing: futures::lock::Mutex::new(()),
-            changed: AtomicBool::new(false),
+            unsaved: Mutex::default(),
             reserve_only: AtomicBool::new(false),
             stays_full: AtomicBool::new(false),
             capacity: AtomicU64::new(u64::MAX),
@@ -197,9 +199,14 @@ impl<R: Runtime> SharedState<R> {
         self.inner.db.reserve()
     }
 
-    /// Records a commit, so that the next checkpoint makes it durable.
+    /// Records a commit, so that a checkpoint makes it durable within about a second.
     pub fn mark_changed(&self) {
-        self.inner.changed.store(true, Ordering::Release);
+        self.note_change(Change::Urgent);
+    }
+
+    fn note_change(&self, change: Change) {
+        let now = self.inner.runtime.now().mono;
+        self.inner.unsaved.lock().add(now, change);
         let db = &self.inner.db;
         if db.pending_bytes() > self.inner.checkpoint_bytes || db.pages_crowd() {
             self.inner.crowded.notify();
@@ -245,6 +252,8 @@ impl<R: Runtime> SharedState<R> {
         let (data, reserve) = (self.inner.db.data(), self.reserve());
         let (free, usage) = (data.free_bytes(), data.usage());
         let free = free.map_or(usage.free - usage.holes, |it| reserve.beyond_headroom(it));
+        // The disk counts as full before its last step is used.
+        let free = free.saturating_sub(reserve.step());
         let free = if self.inner.db.is_database_disk_full() {
             0
         } else {
@@ -284,8 +293,9 @@ impl<R: Runtime> SharedState<R> {
         let was_full = self.inner.reserve_only.load(Ordering::Acquire);
         if level == SpaceLevel::Reserve {
             // Set before the refill, which may wait for a checkpoint: writes accepted meanwhile would have to fit the
-            // reserve.
-            let full = !planted!("reserve_ignored");
+            // reserve, unless the data files have space for them.
+            let full =
+                (was_full || !self.inner.db.can_refill_reserve()?) && !planted!("reserve_ignored");
             self.inner.reserve_only.store(full, Ordering::Release);
             let db = self.inner.db.clone();
             let filled = self.inner.runtime.blocking(Lane::Checkpoint, move || {
@@ -355,7 +365,7 @@ impl<R: Runtime> SharedState<R> {
     /// Failures of the store.
     pub async fn set_node(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let _turn = self.turn().await;
-        self.write_node(name, bytes)
+        self.write_node(name, bytes, Change::Urgent)
     }
 
     /// As [`Self::set_node`], for the task that makes the checkpoints, which must not pause for one.
@@ -364,15 +374,24 @@ impl<R: Runtime> SharedState<R> {
     /// Failures of the store.
     pub async fn set_node_unpaced(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let _turn = self.inner.turn.lock().await;
-        self.write_node(name, bytes)
+        self.write_node(name, bytes, Change::Urgent)
     }
 
-    /// As [`Self::set_node`], for a caller that holds the commit lock.
-    fn write_node(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    /// As [`Self::set_node_unpaced`], for bookkeeping that may wait a minute for its checkpoint.
+    ///
+    /// # Errors
+    /// Failures of the store.
+    pub async fn set_node_lazily(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        let _turn = self.inner.turn.lock().await;
+        self.write_node(name, bytes, Change::Bookkeeping)
+    }
+
+    /// The caller holds the commit lock.
+    fn write_node(&self, name: &str, bytes: &[u8], change: Change) -> Result<(), StoreError> {
         let mut batch = self.inner.db.begin()?;
         batch.set_node(name, bytes)?;
         batch.commit()?;
-        self.mark_changed();
+        self.note_change(change);
         Ok(())
     }
 
@@ -423,7 +442,8 @@ impl<R: Runtime> SharedState<R> {
     }
 
     /// The last entry that a replica had applied at the last checkpoint.
-    fn durably_applied(&self, group: GroupId) -> Option<LogId> {
+    #[must_use]
+    pub fn durably_applied(&self, group: GroupId) -> Option<LogId> {
         self.inner.durable.lock().get(&group)?.applied
     }
 

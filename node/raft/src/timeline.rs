@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_collections::CompactSort as _;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -18,6 +18,8 @@ pub(crate) const RECORD: &str = "timeline";
 const FILES_MAX: usize = 4096;
 /// Above this many bursts, the oldest two are merged.
 const BURSTS_MAX: usize = 64;
+/// A file is at rest after this long without a change. Its proof has arrived by then, and must be durable after 10 s.
+const AT_REST_AFTER: Duration = Duration::from_secs(5);
 
 /// When a node applied the recent changes of files, and when its replicas had every committed entry.
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub struct Timeline {
     /// Once the record exists, each checkpoint must keep it in step with the inodes.
     is_stored: bool,
     is_dirty: bool,
+    /// The last change of each file that has not been at rest during a save. `None` stands for unlisted files.
+    unsettled: SortedMap<Option<Ino>, Duration>,
 }
 
 impl Timeline {
@@ -45,6 +49,7 @@ impl Timeline {
             record,
             is_stored: stored.is_some(),
             is_dirty: false,
+            unsettled: SortedMap::new(),
         }
     }
 
@@ -64,6 +69,8 @@ impl Timeline {
             // A reader may still see the earlier inode.
             let known = self.record.files.entry(*ino).or_insert((time, *ctime));
             *known = (time, known.1.min(*ctime));
+            let listed = Some(*ino).filter(|_| self.unsettled.len() < FILES_MAX);
+            self.unsettled.insert(listed, time);
         }
         (self.last_event, self.is_dirty) = (time, true);
         if self.record.files.len() > FILES_MAX {
@@ -89,6 +96,7 @@ impl Timeline {
     /// Records the installation of a snapshot. It may change any file, unless it is of data or its files were noted.
     pub(crate) fn note_snapshot(&mut self, spares_files: bool, now: Instant) {
         self.last_event = self.time(now);
+        self.unsettled.insert(None, self.last_event);
         if !spares_files {
             self.forget(Duration::MAX);
             (self.record.floor, self.is_dirty) = (self.last_event, true);
@@ -144,7 +152,9 @@ impl Timeline {
     /// Records that a replica has applied all that was committed before `horizon`.
     pub fn raise_horizon(&mut self, replica: (GroupId, ReplicaId), horizon: Duration) {
         if self.horizon(replica) < Some(horizon) {
-            self.record.horizons.insert(replica, horizon);
+            if self.record.horizons.insert(replica, horizon).is_none() {
+                self.unsettled.entry(None).or_insert(horizon);
+            }
             self.is_dirty = true;
         }
     }
@@ -165,6 +175,14 @@ impl Timeline {
         self.is_stored && self.is_dirty
     }
 
+    /// Whether a file has come to rest since the last save. A replay would date its change after every saved horizon.
+    pub(crate) fn has_unsaved_proof(&self, now: Instant) -> bool {
+        let is_at_rest = |changed: &Duration| *changed + AT_REST_AFTER <= self.time(now);
+        self.is_dirty()
+            && self.unsettled.values().any(is_at_rest)
+            && !planted!("proofs_wait_for_checkpoint")
+    }
+
     /// Makes the next checkpoint save the record. Requires level 9.
     pub fn request_save(&mut self) {
         (self.is_stored, self.is_dirty) = (true, true);
@@ -172,7 +190,10 @@ impl Timeline {
 
     /// The record, if the checkpoint that begins now must save it.
     pub(crate) fn take_unsaved(&mut self, now: Instant) -> Option<Vec<u8>> {
-        self.record.saved = self.time(now);
+        let saved = self.time(now);
+        self.record.saved = saved;
+        self.unsettled
+            .retain(|_, changed| saved < *changed + AT_REST_AFTER);
         (self.is_stored && std::mem::take(&mut self.is_dirty)).then(|| self.record.to_stored())
     }
 }
@@ -205,6 +226,18 @@ mod tests {
         let is_proven =
             |ino, time| timeline.horizon(child) > Some(timeline.changed(Ino(ino), ctime(time)));
         assert!(is_proven(0, 1) && !is_proven(3, 3));
+    }
+
+    #[test]
+    fn a_file_that_comes_to_rest_needs_one_save_and_a_busy_one_none() {
+        let mut timeline = Timeline::load(None, at(0));
+        timeline.request_save();
+        timeline.note_files(&[(Ino(1), ctime(0))], at(0));
+        let saves = (0..100).filter(|second| {
+            timeline.note_files(&[(Ino(2), ctime(*second))], at(*second));
+            timeline.has_unsaved_proof(at(*second)) && timeline.take_unsaved(at(*second)).is_some()
+        });
+        assert_eq!(Vec::from_iter(saves), [5]);
     }
 
     #[test]

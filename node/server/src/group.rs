@@ -465,7 +465,8 @@ impl<R: Runtime> Driver<R> {
             if last_request.is_none_or(|at| now.since(at) > LEASE_TERM) {
                 self.replica.park_if_leaderless(now);
             }
-        } else if self.askers.is_empty() && idle_for >= RAFT_HEARTBEAT {
+        } else if self.askers.is_empty() && idle_for >= RAFT_HEARTBEAT && !self.watches_voters(now)
+        {
             let awake_for = now.since(self.led_since);
             self.replica
                 .quiesce_idle_leader(idle_for, awake_for, self.is_data_region());

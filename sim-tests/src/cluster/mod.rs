@@ -155,6 +155,8 @@ struct Shared {
     splits_wanted: Arc<Mutex<bool>>,
     /// The `--tag` of the nodes that have one.
     tags: Arc<Mutex<SortedMap<usize, String>>>,
+    /// The nodes that start with `--copy-only`.
+    copy_only: Arc<Mutex<BTreeSet<usize>>>,
     /// Each node's pending commands.
     orders: Arc<Mutex<SortedMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,

@@ -143,7 +143,8 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
                 .came_up(number, node, started, remembers, &shared.seen),
         )
     };
-    let came_up = come_up(&runtime, &plan, (number, address), watched).await;
+    let is_copy_only = shared.copy_only.lock().contains(&number);
+    let came_up = come_up(&runtime, &plan, (number, address), is_copy_only, watched).await;
     let (node, broken, look) = match came_up {
         Ok(up) => up,
         // The power failed while it started: this task is about to end.
@@ -174,7 +175,14 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
 
 /// `polyfs node` on a machine of that name, with the data directory of another one.
 pub(super) async fn copy(runtime: SimRuntime, plan: Arc<Plan>, name: String, of: usize) {
-    let came_up = come_up(&runtime, &plan, (of, format!("{name}:7000")), |_, _| ()).await;
+    let came_up = come_up(
+        &runtime,
+        &plan,
+        (of, format!("{name}:7000")),
+        false,
+        |_, _| (),
+    )
+    .await;
     if let Ok((node, broken, ())) = came_up {
         end_of(&node, broken).await;
     }
@@ -193,11 +201,13 @@ async fn come_up<T>(
     runtime: &SimRuntime,
     plan: &Plan,
     (number, address): (usize, String),
+    is_copy_only: bool,
     watched: impl FnOnce(&Node<SimRuntime>, Instant) -> T,
 ) -> Result<(Node<SimRuntime>, StopSignal, T), AnyError> {
     let listener = runtime.net().listen("0.0.0.0:7000").await?;
     let started = runtime.now().mono;
     let mut store = Store::open(runtime, Arc::new(runtime.dir()), config(plan)).await?;
+    store.is_copy_only = is_copy_only;
     let process = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
     let expect = if plan.expects_all { plan.nodes } else { 1 };
     let config = JoinConfig {

@@ -129,6 +129,13 @@ impl Testbed {
         self.cluster.shared.tags.lock().insert(node, tag.into());
     }
 
+    /// Sets whether a node has `--copy-only` from its next start on.
+    pub fn set_copy_only(&self, node: usize, is_copy_only: bool) {
+        let mut nodes = self.cluster.shared.copy_only.lock();
+        nodes.remove(&node);
+        nodes.extend(is_copy_only.then_some(node));
+    }
+
     /// The nodes that have a tag.
     #[must_use]
     pub fn tagged(&self) -> BTreeSet<usize> {

@@ -149,6 +149,37 @@ fn a_fragmented_chunk_is_rewritten_once_when_the_node_is_idle_and_has_space() {
 }
 
 #[test]
+fn a_settled_chunk_is_rewritten_beside_a_database_and_a_slightly_fragmented_one_is_not() {
+    once(async || {
+        let cluster = Cluster::bootstrap(2).await;
+        let (mount, content) = (cluster.mount(1).await, noise(MIB));
+        let busy = create(&mount, "busy", &content[..8192]).await;
+        for (name, overwrites) in [("aged", 40), ("young", 20)] {
+            let file = create(&mount, name, &content).await;
+            for offset in (0..overwrites).map(|it| it * 16_384) {
+                write(&mount, file, offset, &content[offset..][..8192]).await;
+            }
+        }
+        cluster.nodes[&1]
+            .checkpoint()
+            .await
+            .expect("the disk works");
+        let before = cluster.dirs[&1].bytes_written("data-0000");
+        for _ in 0..400 {
+            write(&mount, busy, 0, &content[..4096]).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+        let written = cluster.dirs[&1].bytes_written("data-0000") - before;
+        assert_eq!(written / MIB, 1, "{written} bytes were written");
+        let other = cluster.mount(1).await;
+        assert!(other.read(other.root, "aged").await == content);
+        assert!(other.read(other.root, "young").await == content);
+        let written = written_at_rest(&cluster).await - before;
+        assert_eq!(written / MIB, 2, "after a sequential read: {written} bytes");
+    });
+}
+
+#[test]
 fn copies_survive_failovers_and_each_other() {
     once(async || {
         let mut cluster = Cluster::bootstrap(3).await;

@@ -215,7 +215,9 @@ fn a_new_leader_does_not_wait_for_a_dormant_mount() {
                     .expect("it runs");
             }
         }
-        while cluster.leader(group).is_none_or(|leader| leader == old) {
+        // The call also needs the master, whose election may come later than that of a quiescent region.
+        let is_led = |group| cluster.leader(group).is_some_and(|leader| leader != old);
+        while !is_led(group) || case < 2 && !is_led(GroupId::MASTER) {
             time::sleep(Duration::from_millis(10)).await;
         }
         let elected = time::Instant::now();

@@ -4,6 +4,7 @@
 
 mod support;
 
+mod aging;
 mod bursts;
 mod catch_up;
 mod commits;
@@ -58,3 +59,4 @@ mod stale;
 mod torn;
 mod versions;
 mod votes;
+mod wear;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use polyfs_access::{Access, volume};
-use polyfs_schema::ids::{Epoch, GroupId};
+use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::place::Places;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::records::key::{self, Kind};
@@ -14,14 +14,15 @@ use crate::nodes::catch_up::{purge, set, until};
 use crate::nodes::digests::compare;
 use crate::nodes::recovery::{recover, salvaged_files};
 use crate::nodes::rollback::wait;
-use crate::nodes::stale::{grown, kill_all_but, mount_stale, read};
+use crate::nodes::stale::{grown, kill_all_but, look_up, mount_stale, read};
 use crate::nodes::support::cluster::{Cluster, leave_free, name};
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::{each, once, time};
 
 const FILES: u8 = 24;
 const FILE_BYTES: usize = 256 << 10;
-const HEADROOM: u64 = 16 << 20;
+const LARGE_FILES: usize = 12;
+const HEADROOM: u64 = 4 << 20;
 const ALL_BYTES: u64 = FILES as u64 * FILE_BYTES as u64;
 
 /// Ends in zeros, which a stale mount returns only from a replica that is known to have the file's writes.
@@ -41,10 +42,10 @@ struct Scene {
 
 impl Scene {
     async fn new(seed: u64) -> Self {
-        Self::with_large_file(seed, 4, 0).await
+        Self::with_large_files(seed, 4, 0).await
     }
 
-    async fn with_large_file(seed: u64, node: u64, large_mib: usize) -> Self {
+    async fn with_large_files(seed: u64, node: u64, large_mib: usize) -> Self {
         let mut cluster = grown(seed, 3).await;
         let access = Access::inside(cluster.nodes[&1].clone());
         let (options, policy) = (
@@ -63,9 +64,10 @@ impl Scene {
                 .write(mount.root, &file.to_string(), &content(file))
                 .await;
         }
-        mount
-            .write(mount.root, "large", &vec![1; large_mib << 20])
-            .await;
+        for file in (0..LARGE_FILES).map(|it| format!("large{it}")) {
+            let content = vec![1; (large_mib << 20) / LARGE_FILES];
+            mount.write(mount.root, &file, &content).await;
+        }
         mount.client.unmount(Box::new(|| {}));
         wait(30).await;
         let parent = regions(&cluster, &volume)[0];
@@ -308,6 +310,52 @@ fn a_recovery_keeps_the_old_files() {
     });
 }
 
+/// The master may create a replica of the child before the parent has applied the split from its log.
+#[test]
+fn a_split_keeps_the_range_of_a_child_that_exists_and_is_empty() {
+    once(async || {
+        let mut scene = Scene::new(1).await;
+        let (state, all) = (
+            scene.cluster.state(1),
+            regions(&scene.cluster, &scene.volume),
+        );
+        // The children then need a difference, which takes seconds.
+        scene.write_more().await;
+        wait(2).await;
+        for peer in 1..=3 {
+            let node = &scene.cluster.nodes[&peer];
+            node.checkpoint().await.expect("the disk works");
+            for child in all[1..].iter().filter_map(|it| node.replica(*it)) {
+                child.rouse().await;
+                child.raft().trigger().snapshot().await.expect("it runs");
+                time::sleep(Duration::from_millis(50)).await;
+                let purged = child.raft().trigger().purge_log(u64::MAX - 1).await;
+                purged.expect("it runs");
+            }
+            scene.cluster.fabric.cut(&name(peer), &name(4), true);
+        }
+        scene.cluster.start(4).await;
+        for child in &all[1..] {
+            let mut replicas = state.groups[child].replicas.iter();
+            let seat = replicas.find(|(_, it)| it.node == NodeId(4));
+            let (id, _) = seat.expect("it has a seat");
+            let created = scene.cluster.nodes[&4].create_replica(*child, *id, |_| Ok(()));
+            created.await.expect("it is new");
+        }
+        for peer in 1..=3 {
+            scene.cluster.fabric.heal(&name(peer), &name(4));
+        }
+        until("the parent applies the split", &|| scene.has_split()).await;
+        kill_all_but(&mut scene.cluster, &[4]).await;
+        wait(10).await;
+        assert!(scene.filled_regions() < all.len(), "no child is empty");
+        scene.assert_stale_reads("after the split").await;
+        scene.start_all().await;
+        set(&scene.cluster, "move_rate", "10MiB").await;
+        scene.assert_converges().await;
+    });
+}
+
 #[test]
 fn a_remnant_is_deleted_when_the_node_loses_its_copy_or_the_volume_is_purged() {
     each([0, 1], async |is_purged| {
@@ -341,27 +389,34 @@ fn a_remnant_is_deleted_when_the_node_loses_its_copy_or_the_volume_is_purged() {
 #[test]
 fn a_missed_child_converges_on_a_nearly_full_disk() {
     once(async || {
-        let mut scene = Scene::with_large_file(1, 3, 24).await;
+        let mut scene = Scene::with_large_files(1, 3, 24).await;
         scene.catch_up_parent().await;
         scene.cluster.nodes[&3].checkpoint().await.unwrap();
         scene.cluster.kill(3).await;
         let mount = scene.cluster.mount_volume(1, "v").await;
-        let child = regions(&scene.cluster, &scene.volume)[1];
         let (from, to) = key::all_of(Kind::Chunk);
-        let replica = scene.cluster.nodes[&1].replica(child).expect("it votes");
-        let chunks = replica.state().read(|it| it.scan(&from, &to, usize::MAX));
-        for (key, _) in chunks.expect("it is readable") {
-            let offset = usize::try_from(key::number(&key, 1).unwrap()).unwrap() << 20;
-            if offset > 0 {
-                mount.overwrite("large", offset, &vec![2; 1 << 20]).await;
+        let chunks_of = |child: &GroupId| {
+            let replica = scene.cluster.nodes[&1].replica(*child).expect("it votes");
+            let chunks = replica.state().read(|it| it.scan(&from, &to, usize::MAX));
+            chunks.expect("it is readable")
+        };
+        let children = regions(&scene.cluster, &scene.volume).split_off(1);
+        let chunks = children.iter().map(chunks_of).max_by_key(Vec::len);
+        let (chunks, mut changed) = (chunks.expect("the region has split"), 0);
+        for file in (0..LARGE_FILES).map(|it| format!("large{it}")) {
+            let ino = look_up(&mount, &file).await.expect("it exists").ino;
+            if chunks.iter().any(|it| key::number(&it.0, 0) == Some(ino.0)) {
+                mount.overwrite(&file, 0, &vec![2; 2 << 20]).await;
+                changed += 1;
             }
         }
+        assert!(changed >= 2, "the difference would fit");
         purge(&scene.cluster).await;
         scene.cluster.start(3).await;
         let (node, dir) = (&scene.cluster.nodes[&3], &scene.cluster.dirs[&3]);
         leave_free(dir, 2 * HEADROOM);
         dir.set_headroom(HEADROOM);
-        leave_free(dir, 2 * HEADROOM + (2 << 20) - node.room().free);
+        leave_free(dir, 2 * HEADROOM + (1 << 20) - node.room().free);
         scene.assert_converges().await;
     });
 }

@@ -25,6 +25,9 @@ use crate::nodes::support::{each, once, sample, time};
 /// The content of the files in a root directory.
 type Files = BTreeMap<String, Vec<u8>>;
 
+/// The guide promises the content of a file that was unchanged for this long.
+const AT_REST_SECONDS: u64 = 10;
+
 async fn pause(seconds: u64) {
     time::sleep(Duration::from_secs(seconds)).await;
 }
@@ -66,7 +69,7 @@ pub(super) async fn mount_stale(cluster: &Cluster, volume: &str) -> (Mount, Stal
     (Mount { client, root }, staleness)
 }
 
-async fn look_up(mount: &Mount, name: &str) -> Result<Attr, FsError> {
+pub(super) async fn look_up(mount: &Mount, name: &str) -> Result<Attr, FsError> {
     let (dir, name) = (mount.root, name.into());
     match mount.call(Call::Lookup { dir, name }).await? {
         Reply::Attr(attr) => Ok(attr),
@@ -290,11 +293,11 @@ fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
         let mut cluster = grown(4, 3).await;
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
-        for number in 0..80 {
+        for number in 0..AT_REST_SECONDS * 8 {
             writer
                 .write(writer.root, &format!("f{number}"), &[9; 5000])
                 .await;
-            time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
         kill_all_but(&mut cluster, &[]).await;
         cluster.start(3).await;
@@ -312,7 +315,7 @@ fn a_mount_follows_the_freshest_replicas_across_splits() {
         let mut cluster = grown(2, 3).await;
         let writer = cluster.mount(1).await;
         let old = fill(&writer).await;
-        pause(4).await;
+        pause(AT_REST_SECONDS).await;
         cluster.kill(3).await;
         let mut files = old.clone();
         for name in (0..100).map(|it| format!("f{it}")).chain(["inline".into()]) {
@@ -326,7 +329,7 @@ fn a_mount_follows_the_freshest_replicas_across_splits() {
                 writer.client.spans_regions(writer.root)
             })
             .await;
-        pause(4).await;
+        pause(AT_REST_SECONDS).await;
         kill_all_but(&mut cluster, &[]).await;
         cluster.start(3).await;
         let (mount, _) = mount_stale(&cluster, "default").await;

@@ -10,6 +10,7 @@
 //! I/O.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::planted;
@@ -77,6 +78,7 @@ pub(crate) struct Allocator {
     blocks: u64,
     mapped_blocks: u64,
     free: RunSet,
+    /// Free blocks that are no holes.
     unpunched: RunSet,
     /// Free blocks whose space this process has given back to the filesystem.
     holes: RunSet,
@@ -275,6 +277,21 @@ impl Allocator {
         Some(run)
     }
 
+    /// Takes as many blocks as possible from one run that is no hole.
+    pub(crate) fn take_backed(&mut self, counts: RangeInclusive<u32>) -> Option<BlockRun> {
+        let longest = self.unpunched.largest(*counts.end())?.count;
+        let run = (longest >= *counts.start()).then(|| self.unpunched.take(longest))??;
+        self.free.remove(run);
+        self.taken(run);
+        Some(run)
+    }
+
+    /// Whether `count` blocks that are no holes are free, but not in one run. An unaligned extent takes one more.
+    pub(crate) fn has_only_short_runs_for(&self, count: u32) -> bool {
+        let longest = self.unpunched.largest(u32::MAX);
+        self.unpunched.blocks() >= u64::from(count) && longest.is_some_and(|it| it.count <= count)
+    }
+
     fn taken(&mut self, run: BlockRun) {
         self.assert_unused(run);
         assert!(
@@ -328,8 +345,10 @@ impl Allocator {
             self.free.blocks() + self.mapped_blocks <= self.blocks,
             "free and mapped blocks fit the files"
         );
+        self.unpunched.insert(run);
         for hole in self.unbacked.common(run) {
             self.unbacked.remove(hole);
+            self.unpunched.remove(hole);
             self.holes.insert(hole);
         }
     }
@@ -402,10 +421,6 @@ impl Allocator {
                 count: part.end - part.start,
             };
             self.put_back(part);
-            self.unpunched.insert(part);
-            for hole in self.holes.common(part) {
-                self.unpunched.remove(hole);
-            }
         }
     }
 
@@ -598,6 +613,7 @@ impl Allocator {
     /// Returns a run that has been punched.
     pub(crate) fn put_hole(&mut self, run: BlockRun) {
         self.put_back(run);
+        self.unpunched.remove(run);
         self.holes.insert(run);
         self.raw.remove(run);
         self.raw.insert(run);
@@ -642,6 +658,11 @@ impl Allocator {
             "blocks retire in epoch order"
         );
         self.free.iter().for_each(|run| self.assert_unused(run));
+        assert_eq!(
+            self.holes.blocks() + self.unpunched.blocks(),
+            self.free.blocks(),
+            "a free block is a hole or can be punched"
+        );
         for run in self.holes.iter().chain(self.unpunched.iter()) {
             assert!(
                 self.free.has_all(run),

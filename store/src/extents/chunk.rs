@@ -15,6 +15,7 @@ use super::allocator::Changes;
 use super::data_file::{IoMode, Writer};
 use super::files::{BLOCK, DataFiles};
 use super::page_map::{PAGES_PER_CHUNK, PageMap, PageSum, Piece};
+use super::pin::{Pin, run_of};
 use super::run::BlockRun;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::Dir;
@@ -202,6 +203,17 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
             let mut pieces = map.parts(pages);
             pieces.any(|piece| self.files.read_waits(piece.run()))
         }))
+    }
+
+    /// The verified pages of a chunk, in order and without its holes.
+    pub(crate) fn packed(&self, key: &[u8], map: &PageMap) -> Result<Vec<u8>, StoreError> {
+        let mut packed = Vec::new();
+        for pages in map.mask().ranges() {
+            let start = packed.len();
+            packed.resize(start + pages.len() * PAGE_BYTES, 0);
+            self.fill(key, map, &pages, &mut packed[start..])?;
+        }
+        Ok(packed)
     }
 
     /// Reads the mapped pages among `pages` into `buffer`, which begins at `pages.start`.
@@ -460,39 +472,58 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
         key: &[u8],
         pieces_max: usize,
     ) -> Result<bool, StoreError> {
-        let Some(mut map) = self.load_mut(key)? else {
+        let Some(map) = self.load_mut(key)? else {
             return Ok(false);
         };
         if map.pieces_count() <= pieces_max.max(map.pieces_min()) {
             return Ok(false);
         }
-        let all = 0..PAGES_PER_CHUNK;
-        let old = map.pieces();
-        let count = old.iter().map(|piece| piece.run().count).sum();
-        let mut bytes = vec![0; usize::from(PAGES_PER_CHUNK) * PAGE_BYTES];
-        self.fill(key, &map, &all, &mut bytes)?;
+        let packed = self.packed(key, &map)?;
+        let count = map.runs().map(|run| run.count).sum();
         let Some(run) = self.files.take_contiguous(count, changes) else {
             return Ok(false);
         };
-        let mut buffer = AlignedBuffer::new(count as usize * PAGE_BYTES);
-        let mut pieces = Vec::with_capacity(old.len());
-        let mut block = run.first;
-        for old in &old {
-            let at = usize::from(old.page) * PAGE_BYTES;
-            buffer.extend(&bytes[at..at + old.crcs.len() * PAGE_BYTES]);
-            pieces.push(Piece {
-                file: run.file,
-                block,
-                ..old.clone()
-            });
-            block += old.run().count;
-        }
-        assert_eq!(block, run.end(), "a rewritten chunk fills its new extent");
+        let mut buffer = AlignedBuffer::new(packed.len());
+        buffer.extend(&packed);
         self.files
             .write_blocks(run, buffer.as_slice(), Writer::Request)?;
-        changes.dropped.extend(map.replace(&all, pieces).0);
-        self.maps.store(key, map)?;
-        Ok(true)
+        self.relocate(changes, key, map, run).map(|()| true)
+    }
+
+    /// Moves a chunk to an extent with its [packed](Self::packed) pages, unless its map is no longer `old`. Returns whether
+    /// it did.
+    pub(crate) fn move_to_copy(
+        &mut self,
+        changes: &mut Changes,
+        key: &[u8],
+        old: &PageMap,
+        copy: &Pin,
+    ) -> Result<bool, StoreError> {
+        let Some(map) = self.load_mut(key)?.filter(|map| map == old) else {
+            return Ok(false);
+        };
+        let run = run_of(&copy.extent()).expect("a pinned extent is valid");
+        self.files.map_pinned(run, changes);
+        self.relocate(changes, key, map, run).map(|()| true)
+    }
+
+    /// Stores a map with its pages in `run`, which holds their bytes in order.
+    fn relocate(
+        &mut self,
+        changes: &mut Changes,
+        key: &[u8],
+        mut map: PageMap,
+        run: BlockRun,
+    ) -> Result<(), StoreError> {
+        let (mut pieces, mut block) = (map.pieces(), run.first);
+        for piece in &mut pieces {
+            (piece.file, piece.block) = (run.file, block);
+            block = piece.run().end();
+        }
+        assert_eq!(block, run.end(), "a rewritten chunk fills its new extent");
+        let (dropped, _) = map.replace(&(0..PAGES_PER_CHUNK), pieces);
+        changes.dropped.extend(dropped);
+        self.maps.store(key, map)
     }
 
     /// A chunk's map, to be changed.

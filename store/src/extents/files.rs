@@ -18,6 +18,7 @@ use super::data_file::{DataFile, IoMode, Writer};
 use super::free_space::FreeSpace;
 use super::open_files::{OPEN_FILES_MAX, OpenFiles};
 use super::page_crcs::{self, PageCrcs};
+use super::pin::{Pin, ReadGuard, Space, lock, run_of};
 use super::run::BlockRun;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
@@ -85,57 +86,6 @@ pub struct Written {
     sequence: u64,
 }
 
-/// Holds the space of an extent for a log record or a read of it.
-#[derive(Debug)]
-pub struct Pin {
-    space: Space,
-    extent: ExtentRef,
-}
-
-impl Pin {
-    /// The pinned extent.
-    #[must_use]
-    pub fn extent(&self) -> ExtentRef {
-        self.extent
-    }
-}
-
-impl Clone for Pin {
-    fn clone(&self) -> Self {
-        lock(&self.space).pin(run_of(&self.extent).expect("a pinned extent is valid"));
-        Self {
-            space: Arc::clone(&self.space),
-            extent: self.extent,
-        }
-    }
-}
-
-impl Drop for Pin {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            // An assertion has failed, and the process is ending.
-            return;
-        }
-        lock(&self.space).unpin(run_of(&self.extent).expect("a pinned extent is valid"));
-    }
-}
-
-/// Keeps everything that is visible now from being reused until dropped.
-#[derive(Debug)]
-pub(crate) struct ReadGuard {
-    space: Space,
-    epoch: u64,
-}
-
-impl Drop for ReadGuard {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            return;
-        }
-        lock(&self.space).leave(self.epoch);
-    }
-}
-
 /// Bytes of the data files, for statfs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
@@ -149,29 +99,6 @@ pub struct Usage {
     pub retired: u64,
     /// The part of `used` that no page map refers to: extents pinned only by the log or a reader.
     pub kept: u64,
-}
-
-type Space = Arc<Mutex<Allocator>>;
-
-fn lock(space: &Space) -> MutexGuard<'_, Allocator> {
-    space
-        .lock()
-        .expect("allocator invariants hold, so nothing panics under this lock")
-}
-
-/// The blocks that an extent occupies; `None` if the reference is invalid.
-fn run_of(extent: &ExtentRef) -> Option<BlockRun> {
-    let first = u32::try_from(extent.offset / BLOCK).ok()?;
-    let end = extent
-        .offset
-        .checked_add(u64::from(extent.bytes))?
-        .div_ceil(BLOCK);
-    let count = u32::try_from(end).ok()?.checked_sub(first)?;
-    (count > 0).then_some(BlockRun {
-        file: extent.file,
-        first,
-        count,
-    })
 }
 
 /// All data files of a node.
@@ -513,21 +440,47 @@ impl<D: Dir> DataFiles<D> {
         Ok(punched)
     }
 
+    /// Whether this many bytes fit only into scattered blocks: no free run is long enough, and the disk has no space for
+    /// a new one. [`Self::write_extent`] would then draw on the reserve, or fail.
+    #[must_use]
+    pub fn fits_only_scattered(&self, bytes: usize) -> bool {
+        let count = u32::try_from(bytes.div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX);
+        let is_scattered = self.space().has_only_short_runs_for(count);
+        is_scattered && self.lacks_disk_space(count)
+    }
+
+    /// Whether taking this many more blocks of the disk would leave the database no space to grow.
+    fn lacks_disk_space(&self, count: u32) -> bool {
+        self.reserve.get().is_some_and(|reserve| {
+            let wanted = u64::from(count) * BLOCK + reserve.step();
+            reserve.free_beyond().is_ok_and(|free| free < wanted)
+        })
+    }
+
     /// Allocates contiguous blocks, growing the files if necessary.
     fn take(&self, count: u32) -> Result<BlockRun, StoreError> {
         loop {
             let taken = self.space().take(count);
             match taken {
-                Some(run) => return self.admit(run),
+                Some(run) => return self.admit(run, count),
                 None => self.grow(count)?,
             }
         }
     }
 
-    /// Keeps a run that was just taken, unless it is a hole that the disk's headroom forbids filling.
-    fn admit(&self, run: BlockRun) -> Result<BlockRun, StoreError> {
+    /// Keeps a run that was just taken, unless it is a hole that the disk has no space for. At least `least` blocks that
+    /// are no hole replace it then. Without those, the disk's headroom decides.
+    fn admit(&self, run: BlockRun, least: u32) -> Result<BlockRun, StoreError> {
         let is_unbacked = self.space().is_unbacked(run);
-        if let Some(reserve) = self.reserve.get().filter(|_| is_unbacked)
+        if !is_unbacked || !self.lacks_disk_space(run.count) {
+            return Ok(run);
+        }
+        let backed = self.space().take_backed(least..=run.count);
+        if let Some(backed) = backed {
+            self.space().put_back(run);
+            return Ok(backed);
+        }
+        if let Some(reserve) = self.reserve.get()
             && let Err(error) = reserve.admit_data(u64::from(run.count) * BLOCK)
         {
             self.space().put_back(run);
@@ -566,13 +519,18 @@ impl<D: Dir> DataFiles<D> {
             };
             drop(space);
             if let Some(run) = run {
-                return self.admit(run);
+                return self.admit(run, 1);
             }
+        }
+        if self.lacks_disk_space(count)
+            && let Some(run) = self.space().take_backed(1..=count)
+        {
+            return Ok(run);
         }
         match self.take(count) {
             Err(StoreError::Disk(DiskError::Full)) => {
                 let some = self.space().take_some(count);
-                self.admit(some.ok_or(StoreError::Disk(DiskError::Full))?)
+                self.admit(some.ok_or(StoreError::Disk(DiskError::Full))?, 1)
             }
             other => other,
         }
@@ -599,13 +557,6 @@ impl<D: Dir> DataFiles<D> {
         );
         space.map(run);
         changes.mapped.push(run);
-    }
-
-    /// Grows the files until they have a free run of `count` blocks.
-    pub(crate) fn make_free_run(&self, count: u32) -> Result<(), StoreError> {
-        let run = self.take(count)?;
-        self.space().put_back(run);
-        Ok(())
     }
 
     fn grow(&self, count: u32) -> Result<(), StoreError> {
@@ -635,7 +586,7 @@ impl<D: Dir> DataFiles<D> {
             .max(count)
             .min(file_blocks - old);
         if let Some(reserve) = self.reserve.get()
-            && reserve.reaches_headroom(u64::from(step) * BLOCK)
+            && self.lacks_disk_space(step)
         {
             step = count;
             let admitted = reserve.admit_data(u64::from(count) * BLOCK);

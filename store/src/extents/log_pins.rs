@@ -4,7 +4,7 @@
 
 use polyfs_collections::SortedMap;
 
-use super::files::Pin;
+use super::pin::Pin;
 use crate::extent_ref::ExtentRef;
 
 /// The pins of all log records.

@@ -21,19 +21,21 @@ mod log_pins;
 mod open_files;
 mod page_crcs;
 mod page_map;
+mod pin;
 mod run;
 mod segments;
 
 pub use chunk::{ChunkPages, PageMaps, PageMapsMut};
-pub use files::{DataConfig, DataFiles, ExtentsSynced, Pin, Usage, Written};
+pub use files::{DataConfig, DataFiles, ExtentsSynced, Usage, Written};
 pub use log_pins::LogPins;
 pub use page_map::{PAGES_PER_CHUNK, PageMap, Piece, page_checksum};
+pub use pin::Pin;
 pub use run::BlockRun;
 
 pub(crate) use allocator::Changes;
 pub(crate) use checksum::Crc;
 pub(crate) use chunk::CachePolicy;
-pub(crate) use files::ReadGuard;
+pub(crate) use pin::ReadGuard;
 pub(crate) use segments::SegmentUpdate;
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::pending::{Tables, Viewed};
 use super::record::{GroupRecord, StoredKey};
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;
+use crate::extents::Pin;
 use crate::extents::{Changes, ChunkPages, PageMap, PageMaps, PageMapsMut};
 
 /// A write transaction. Dropping it aborts it.
@@ -492,6 +493,16 @@ impl<D: Dir> LineageState<'_, D> {
         pieces_max: usize,
     ) -> Result<bool, StoreError> {
         self.change(|chunks, changes| chunks.rewrite_when_fragmented(changes, chunk, pieces_max))
+    }
+
+    /// Moves a chunk to a contiguous copy, unless its map is no longer `old`. Returns whether it did.
+    pub(super) fn move_to_copy(
+        &mut self,
+        chunk: &[u8],
+        old: &PageMap,
+        copy: &Pin,
+    ) -> Result<bool, StoreError> {
+        self.change(|chunks, changes| chunks.move_to_copy(changes, chunk, old, copy))
     }
 
     /// Bytes of a chunk as this batch sees it, zeros where nothing was written.

@@ -7,7 +7,7 @@
 //!            ─▶ space dropped before the freeze is reusable
 //! ```
 //! The frozen state no longer changes, so one sync of the log and of the data files suffices. The node decides when a
-//! checkpoint is due: every second, after 64 MiB of log, or when much state is in memory.
+//! checkpoint is due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -362,6 +362,20 @@ impl<D: Dir> StateDb<D> {
         Ok(reserve.level_at(reserve.beyond_headroom(data.free_bytes()?))?)
     }
 
+    /// Whether most of the reserve is left, and the free space in the data files can supply the rest and further writes.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn can_refill_reserve(&self) -> Result<bool, StoreError> {
+        let Inner { reserve, data, .. } = &*self.inner;
+        let (usage, missing) = (data.usage(), reserve.missing_bytes()?);
+        let spare = (usage.free - usage.holes).min(reserve.beyond_headroom(data.free_bytes()?));
+        Ok(!self.is_database_disk_full()
+            && reserve.can_reclaim()
+            && missing <= reserve.bytes() / 2
+            && spare >= missing + 2 * reserve.step())
+    }
+
     /// Refills the reserve, from free space in the data files if the disk has none. Returns whether it is complete.
     ///
     /// # Errors

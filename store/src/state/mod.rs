@@ -20,6 +20,7 @@ mod defrag;
 mod error;
 mod free_list;
 mod holes;
+mod key_ranges;
 mod kv;
 mod layer_stack;
 mod layers;

@@ -164,6 +164,11 @@ impl<D: Dir> StateView<D> {
             .read_with(self.cache_policy, chunk, offset, len)
     }
 
+    /// Records that a client reads `len` bytes of a chunk. Long reads give its defragmentation priority.
+    pub fn note_read(&self, lineage: Lineage, chunk: &[u8], map: &PageMap, len: usize) {
+        self.inner.fragmentation.note_read(lineage, chunk, map, len);
+    }
+
     /// Verifies a whole chunk on the disk, bypassing the page cache. Returns false if it does not exist.
     ///
     /// # Errors

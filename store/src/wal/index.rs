@@ -187,9 +187,15 @@ impl LogIndex {
         self.layout.in_use.len() + self.layout.reusable
     }
 
-    /// The largest inline payload that the format allows, and that leaves space in a batch for its entry's head.
+    /// The largest inline payload that level 9 allows, and that leaves space in a batch for its entry's head.
     #[must_use]
     pub fn inline_bytes_max(&self) -> usize {
+        self.scattered_bytes_max().min(256 << 10)
+    }
+
+    /// The same from level 10, for a payload that finds no space for an extent.
+    #[must_use]
+    pub fn scattered_bytes_max(&self) -> usize {
         INLINE_PAYLOAD_BYTES_MAX.min(self.config.batch_bytes_max / 2)
     }
 

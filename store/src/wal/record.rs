@@ -14,7 +14,7 @@ use crate::extent_ref::ExtentRef;
 pub(crate) const RECORD_HEADER_BYTES: usize = 44;
 const EXTENT_BYTES: usize = 20;
 /// The largest payload in a record. Releases below feature level 9 read only those under 64 KiB.
-pub(crate) const INLINE_PAYLOAD_BYTES_MAX: usize = 256 << 10;
+pub(crate) const INLINE_PAYLOAD_BYTES_MAX: usize = 2 << 20;
 
 /// An extent that is on stable storage. The log takes no other (P10, ordering rule 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,6 +37,9 @@ impl<R: Runtime> SharedLog<R> {
             let mut log_state = self.log_state();
             let bytes_max = log_state.index.inline_bytes_max();
             log_state.lone.allow(bytes_max);
+            if level >= Level::SCATTERED_PAYLOADS && !planted!("extents_need_one_run") {
+                log_state.scattered_bytes_max = log_state.index.scattered_bytes_max();
+            }
         }
     }
 
@@ -86,9 +89,13 @@ impl<R: Runtime> SharedLog<R> {
 
 /// Writes and syncs the large payloads of some appends. Returns the pins of each, or `None` if it must wait because the
 /// disk has no space for it or for an append that must precede it.
+///
+/// A payload of up to `scattered_bytes_max` gets no extent if only scattered blocks are free. It goes into the log, and
+/// is copied to those blocks when it is applied.
 pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
     data: &DataFiles<D>,
     staged: &VecDeque<Staged<R>>,
+    scattered_bytes_max: usize,
 ) -> Result<Vec<Option<Pins>>, LogError> {
     let failed = |error: StoreError| {
         tracing::warn!(%error, "a data file failed");
@@ -102,10 +109,11 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
             written.push(None);
             continue;
         }
-        let large = |payload: &Bytes| payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
         let extents = append.entries.iter().map(|entry| {
-            let extent =
-                large(&entry.payload).then(|| data.write_extent(&entry.payload, lead(&entry.head)));
+            let bytes = entry.payload.len();
+            let is_inline = bytes < EXTENT_PAYLOAD_BYTES_MIN
+                || bytes <= scattered_bytes_max && data.fits_only_scattered(bytes);
+            let extent = (!is_inline).then(|| data.write_extent(&entry.payload, lead(&entry.head)));
             extent.transpose()
         });
         match extents.collect::<Result<Vec<_>, _>>() {

@@ -13,11 +13,18 @@ const BUSY_DELAY: Duration = Duration::from_millis(64);
 /// Batches that end at most this far apart form a series.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The delay during a trickle of batches, such as those of a mount's write-back.
+const TRICKLE_DELAY: Duration = Duration::from_millis(1500);
+/// A trickle begins when this many marks in a row were followed by a batch within that time.
+const WASTED_MARKS_MAX: u32 = 4;
+
 /// When the mark is due.
 pub(super) struct MarkTimer<I> {
     due: I,
     /// When the last batch ended that was not written for the mark.
     last_batch: Option<I>,
+    /// The marks that were due since the log last rested for [`TRICKLE_DELAY`].
+    marks: u32,
 }
 
 impl<I: Instant> MarkTimer<I> {
@@ -25,6 +32,7 @@ impl<I: Instant> MarkTimer<I> {
         Self {
             due: I::now() + DELAY,
             last_batch: None,
+            marks: 0,
         }
     }
 
@@ -39,7 +47,17 @@ impl<I: Instant> MarkTimer<I> {
             true => None,
             false => self.last_batch.replace(now),
         };
-        let is_busy = previous.is_some_and(|at| now < at + BUSY_INTERVAL);
-        self.due = now + if is_busy { BUSY_DELAY } else { DELAY };
+        let follows = |span| previous.is_some_and(|at| now < at + span);
+        self.marks = match was_idle {
+            true => self.marks.saturating_add(1),
+            false if follows(TRICKLE_DELAY) => self.marks,
+            false => 0,
+        };
+        let delay = match follows(BUSY_INTERVAL) {
+            _ if self.marks >= WASTED_MARKS_MAX && !was_idle => TRICKLE_DELAY,
+            true => BUSY_DELAY,
+            false => DELAY,
+        };
+        self.due = now + delay;
     }
 }

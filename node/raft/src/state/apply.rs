@@ -10,6 +10,7 @@ use std::time::Duration;
 use openraft::storage::EntryResponder;
 use openraft::{EntryPayload, RaftLogReader as _};
 use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use polyfs_schema::planted;
 use polyfs_schema::split::Split;
@@ -17,6 +18,7 @@ use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
 use super::children::{self, ChildRegion};
+use super::schedule::Change;
 use super::{GroupState, ReplicaRecord};
 use crate::kv::BatchKv;
 use crate::log::GroupLog;
@@ -147,19 +149,27 @@ impl<R: Runtime> GroupState<R> {
         let _turn = self.shared.turn().await;
         self.not_ended()?;
         let mut record = self.record();
-        let before = record.applied;
+        let (before, members) = (record.applied, *record.membership.log_id());
         let answers = self.commit(entries, &mut record)?;
         assert_eq!(
             record.applied,
             entries.last().map(|entry| entry.log_id),
             "a commit records its last entry as applied"
         );
+        // A start that has lost its log relies on the stored memberships, and a recovery on the master's state.
+        let is_urgent = self.group == GroupId::MASTER
+            || before.is_none()
+            || *record.membership.log_id() != members;
         let replaced = std::mem::replace(&mut *self.record.lock(), record);
         assert_eq!(
             replaced.applied, before,
             "only the holder of the commit lock advances the applied entry"
         );
-        self.shared.mark_changed();
+        let (entries, bytes) = (entries.len(), entries.iter().map(entry_bytes).sum());
+        self.shared.note_change(match is_urgent {
+            true => Change::Urgent,
+            false => Change::Logged { entries, bytes },
+        });
         Ok(answers)
     }
 

@@ -1,7 +1,7 @@
 //! Checkpoints, which make the applied state durable.
 //!
-//! The log is synced before the state (P10, rules 2 and 4), while entries continue to be applied. The node decides when
-//! a checkpoint is due.
+//! The log is synced before the state (P10, rules 2 and 4), while entries continue to be applied. [`super::schedule`] decides
+//! when a checkpoint is due.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use polyfs_store::state::{Checkpoint, CheckpointPlan, StoreError};
 use polyfs_store::wal::LogError;
 use thiserror::Error;
 
+use super::schedule::{Change, Circumstances};
 use super::{ReplicaRecord, SharedState};
 use crate::layout::LOG_SEGMENTS;
 use crate::log_driver::SharedLog;
@@ -48,12 +49,32 @@ impl CheckpointError {
 }
 
 impl<R: Runtime> SharedState<R> {
+    /// Whether a periodic checkpoint should be made now.
+    #[must_use]
+    pub fn is_checkpoint_due(&self, log: &SharedLog<R>) -> bool {
+        if log.segments() > self.inner.log_segments.load(Ordering::Acquire) {
+            return true;
+        }
+        let (now, unsaved) = (self.inner.runtime.now().mono, *self.inner.unsaved.lock());
+        if unsaved.is_empty() {
+            return false;
+        }
+        let has_unsaved_proof = self.timeline().has_unsaved_proof(now);
+        let around = Circumstances {
+            retired_bytes: self.inner.db.data().usage().retired,
+            is_short_of_space: self.reserve_only() || self.room().free < self.reserve().bytes(),
+            is_sparse: self.is_sparse(),
+            has_unsaved_proof,
+        };
+        unsaved.is_due(now, around)
+    }
+
     async fn note_segments(&self, segments: usize) -> Result<(), StoreError> {
         if segments > self.inner.log_segments.load(Ordering::Acquire) {
             let count = u64::try_from(segments).expect("they are counted in two digits");
             // Not `turn()`, which may pause for a checkpoint: this one would wait for itself.
             let _turn = self.inner.turn.lock().await;
-            self.write_node(LOG_SEGMENTS, &count.to_le_bytes())?;
+            self.write_node(LOG_SEGMENTS, &count.to_le_bytes(), Change::Urgent)?;
             self.inner.log_segments.store(segments, Ordering::Release);
         }
         Ok(())
@@ -83,7 +104,7 @@ impl<R: Runtime> SharedState<R> {
     ) -> Result<Option<Checkpoint>, CheckpointError> {
         let _one = self.inner.checkpointing.lock().await;
         self.note_segments(log.segments()).await?;
-        if !self.inner.changed.swap(false, Ordering::AcqRel) {
+        if std::mem::take(&mut *self.inner.unsaved.lock()).is_empty() {
             return Ok(None);
         }
         let (plan, by_snapshot) = {

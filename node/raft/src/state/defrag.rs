@@ -1,4 +1,4 @@
-//! Paces the rewriting of fragmented chunks. It runs between checkpoints, so it needs no timer.
+//! Gives the rewriting of fragmented chunks a share of the disk's time (docs/design/storage.md).
 
 use std::time::Duration;
 
@@ -8,35 +8,77 @@ use polyfs_store::state::StoreError;
 
 use super::SharedState;
 
-/// The node is idle after this long with at most [`TRICKLE`] commits and reads between checkpoints.
-const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// A chunk has settled after one to two of these without a write.
+const PERIOD: Duration = Duration::from_secs(15);
+/// A chunk is rewritten once in this time, unless it is read sequentially.
+const BACKOFF: Duration = Duration::from_secs(30 * 60);
+/// A round with at most this many commits and reads is idle.
 const TRICKLE: u64 = 4;
-/// Limits of the work between two checkpoints.
-const ROUND_CHUNKS: u32 = 8;
+/// Limits of the work in one round.
+const ROUND_CHUNKS: u32 = 16;
 const ROUND_TIME: Duration = Duration::from_millis(200);
+/// A disk that takes this long for each piece has to seek.
+const SEEK_TIME: Duration = Duration::from_millis(3);
 /// A chunk is stored twice until the next checkpoint. This much must be free, and a tenth of the capacity.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// Tracks when the node was last busy.
+/// The schedule of a node's defragmentation.
 #[derive(Debug, Default)]
 pub struct DefragPacer {
+    /// When the current period and backoff end.
+    ends: Option<[Instant; 2]>,
     activity: u64,
-    busy_at: Option<Instant>,
+    /// The work so far has used up the share until then.
+    paid_at: Instant,
+    /// Until when the disk counts as one that seeks.
+    seeks_until: Instant,
 }
 
 impl DefragPacer {
-    fn is_idle(&mut self, now: Instant, activity: u64) -> bool {
-        if activity - std::mem::replace(&mut self.activity, activity) > TRICKLE {
-            self.busy_at = None;
+    /// The work takes one part in this many of the time. An SSD gains little from it, and wears.
+    fn parts(&self, now: Instant, is_idle: bool) -> u32 {
+        match (now < self.seeks_until, is_idle) {
+            (true, true) => 2,
+            (true, false) | (false, true) => 10,
+            (false, false) => 20,
         }
-        now.since(*self.busy_at.get_or_insert(now)) >= IDLE_AFTER
     }
 
-    /// Rewrites a few chunks if the node is idle. Call it after each checkpoint.
+    /// The avoidable pieces that a chunk may keep unless it is read sequentially.
+    fn extra_pieces_max(&self, now: Instant) -> usize {
+        if now < self.seeks_until { 32 } else { 48 }
+    }
+
+    /// Whether the share of the coming second has any time left.
+    fn has_time(&self, now: Instant) -> bool {
+        self.paid_at < now + Duration::from_secs(1)
+    }
+
+    /// Records work that began at `began` and has just ended.
+    fn charge(&mut self, began: Instant, now: Instant, pieces: Option<usize>, is_idle: bool) {
+        let (took, pieces) = (now.since(began), pieces.and_then(|it| it.try_into().ok()));
+        if pieces.is_some_and(|pieces: u32| took >= SEEK_TIME * pieces) {
+            self.seeks_until = now + BACKOFF;
+        }
+        self.paid_at = self.paid_at.max(began) + took * self.parts(now, is_idle);
+    }
+
+    /// Rewrites a few chunks. Call it every second, between checkpoints.
     pub async fn run<R: Runtime>(&mut self, state: &SharedState<R>) -> Result<(), StoreError> {
         let (runtime, db) = (&state.inner.runtime, state.db());
-        let (began, defragmenter) = (runtime.now().mono, db.defragmenter());
-        if !self.is_idle(began, defragmenter.activity()) || !defragmenter.has_work() {
+        let (round, defragmenter) = (runtime.now().mono, db.defragmenter());
+        let [period, backoff] = self.ends.get_or_insert([round + PERIOD, round + BACKOFF]);
+        if round >= *period {
+            *period = round + PERIOD;
+            defragmenter.end_period();
+        }
+        if round >= *backoff {
+            *backoff = round + BACKOFF;
+            defragmenter.end_backoff();
+        }
+        let before = std::mem::replace(&mut self.activity, defragmenter.activity());
+        let is_idle = self.activity - before <= TRICKLE;
+        if !defragmenter.has_due_work() {
             return Ok(());
         }
         let room = state.room();
@@ -44,23 +86,24 @@ impl DefragPacer {
             return Ok(());
         }
         for _ in 0..ROUND_CHUNKS {
-            let is_busy = defragmenter.activity() - self.activity > TRICKLE;
-            if is_busy || !defragmenter.has_work() || runtime.now().mono.since(began) >= ROUND_TIME
+            let began = runtime.now().mono;
+            if !defragmenter.has_due_work()
+                || !self.has_time(began)
+                || began.since(round) >= ROUND_TIME
             {
                 break;
             }
-            let (reader, writer) = (db.defragmenter(), db.defragmenter());
-            if let Some(chunk) = runtime
-                .blocking(Lane::Checkpoint, move || reader.prepare())
-                .await?
-            {
-                // Apply waits for this write, so it must not queue behind a checkpoint.
-                let _no_checkpoint = state.inner.checkpointing.lock().await;
+            let (copier, limit) = (db.defragmenter(), self.extra_pieces_max(began));
+            let copy = move || copier.prepare_due(limit);
+            let copied = runtime.blocking(Lane::Checkpoint, copy).await;
+            let pieces = copied
+                .as_ref()
+                .ok()
+                .and_then(|it| Some(it.as_ref()?.pieces()));
+            self.charge(began, runtime.now().mono, pieces, is_idle);
+            if let Some(chunk) = copied? {
                 let _turn = state.inner.turn.lock().await;
-                if runtime
-                    .blocking(Lane::Checkpoint, move || writer.rewrite(&chunk))
-                    .await?
-                {
+                if defragmenter.rewrite(&chunk)? {
                     state.mark_changed();
                     polyfs_log::debug!("rewrote a fragmented chunk");
                 }
@@ -74,13 +117,25 @@ impl DefragPacer {
 mod tests {
     use super::*;
 
+    /// The percentage of 1,000 seconds that endless work takes, if each chunk of 64 pieces takes `millis`.
+    fn percent(millis: u64, is_idle: bool) -> u64 {
+        let (mut pacer, mut chunks) = (DefragPacer::default(), 0);
+        for second in 0..1000 {
+            let mut now = Instant(0) + Duration::from_secs(second);
+            let round = now;
+            while pacer.has_time(now) && now.since(round) < ROUND_TIME {
+                let began = now;
+                now = now + Duration::from_millis(millis);
+                pacer.charge(began, now, Some(64), is_idle);
+                chunks += 1;
+            }
+        }
+        chunks * millis / 10_000
+    }
+
     #[test]
-    fn a_start_or_a_burst_postpones_the_work_and_a_trickle_does_not() {
-        let mut pacer = DefragPacer::default();
-        let idle = (100..130).filter(|&second| {
-            let activity = (second - 100) * TRICKLE + u64::from(second >= 112);
-            pacer.is_idle(Instant(0) + Duration::from_secs(second), activity)
-        });
-        assert!(idle.eq((110..112).chain(122..130)));
+    fn a_busy_disk_gives_a_share_of_its_time_and_an_ssd_less() {
+        assert_eq!([percent(500, false), percent(500, true)], [10, 50]);
+        assert_eq!([percent(10, false), percent(10, true)], [5, 10]);
     }
 }

@@ -62,7 +62,7 @@ impl Spare {
 }
 
 impl<R: Runtime> SharedState<R> {
-    /// To be called after each checkpoint.
+    /// To be called every second, between checkpoints.
     pub async fn give_back_spare(&self, spare: &mut Spare) -> Result<(), StoreError> {
         let usage = self.inner.db.data().usage();
         let now = self.inner.runtime.now().mono;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::catch_up::StagedDifference;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{Epoch, GroupId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::Inode;
 use polyfs_schema::records::key::{self, Kind};
@@ -165,9 +165,18 @@ fn switch<R: Runtime>(
     if state.group != GroupId::MASTER {
         let now = state.log.runtime().now().mono;
         let kv = BatchKv::new(batch.lineage(new.lineage)?, new);
-        let is_data = polyfs_region::descriptor(&kv).is_ok_and(|it| it.space == Space::Data);
-        let files = staged.and_then(|it| changed_files(&view, &it));
+        let data = polyfs_region::descriptor(&kv).ok();
+        let data = data.filter(|it| it.space == Space::Data);
+        let (files, is_data) = (
+            staged.and_then(|it| changed_files(&view, &it)),
+            data.is_some(),
+        );
+        let child = data.filter(|it| it.epoch > Epoch(1) && state.record().applied.is_none());
+        let parent = child.and_then(|it| state.shared.former_holder(&view, it.places));
         let mut timeline = state.shared.timeline();
+        if let Some(parent) = parent {
+            timeline.note_split(parent, (state.group, record.replica));
+        }
         timeline.note_files(files.as_deref().unwrap_or_default(), now);
         timeline.note_snapshot(is_data || files.is_some(), now);
     }

@@ -11,6 +11,7 @@ use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
+use polyfs_schema::planted;
 use polyfs_schema::records::key;
 use polyfs_schema::request::Space;
 use polyfs_schema::stale::Horizons;
@@ -148,6 +149,26 @@ impl<R: Runtime> SharedState<R> {
         Ok(pieces)
     }
 
+    /// The timeline's key for the state from before a split that has this range of data: a remnant, or a replica that has
+    /// yet to apply the split. A child that is filled supersedes it for stale mounts, and must not be proven for less.
+    pub(super) fn former_holder(
+        &self,
+        view: &StateView<R::Dir>,
+        places: Places,
+    ) -> Option<(GroupId, ReplicaId)> {
+        let covers = |it: &Descriptor| it.space == Space::Data && it.places.covers(places);
+        let remnant = self.remnants().into_iter().rfind(|it| covers(&it.region));
+        remnant.map(|it| timeline_key(&it)).or_else(|| {
+            let waiting = Waiting::default();
+            view.groups().ok()?.into_iter().find_map(|(group, record)| {
+                let record = ReplicaRecord::decode(&record).ok()?;
+                let state = ViewKv::new(view, record.holding(), &waiting);
+                let region = polyfs_region::descriptor(&state).ok()?;
+                (group != GroupId::MASTER && covers(&region)).then_some((group, record.replica))
+            })
+        })
+    }
+
     /// Below level 9 nothing would read a remnant.
     fn keeps_remnants(&self) -> Result<bool, StoreError> {
         Ok(remnants::level(self.get_node(LEVEL_RECORD)?)? >= Level::CATCH_UP)
@@ -204,7 +225,7 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<(), StoreError> {
         let (shared, group) = (&self.shared, child.birth.group);
         let is_empty = shared.record(group)?.is_some_and(|it| it.applied.is_none());
-        if !is_empty || !shared.keeps_remnants()? {
+        if !is_empty || !shared.keeps_remnants()? || planted!("empty_child_loses_range") {
             return Ok(());
         }
         let stored = child.records.iter().find(|it| it.0 == key::descriptor());

@@ -20,7 +20,7 @@ pub struct TrimPacer {
 }
 
 impl TrimPacer {
-    /// To be called after each checkpoint, even an empty one.
+    /// To be called every second, between checkpoints.
     ///
     /// # Errors
     /// Failures of the store.

@@ -15,6 +15,7 @@ use polyfs_region::{old_pages, sealed};
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
+use polyfs_schema::time::Instant;
 
 use super::{Driver, PENDING_REQUESTS_MAX};
 
@@ -60,6 +61,14 @@ impl<R: Runtime> Driver<R> {
         }
         // New work would only queue in memory, so the client waits and retries instead.
         state.log_is_full().then_some(Refusal::Busy)
+    }
+
+    /// Beside a full disk, only the age of their acknowledgements tells slow voters from dead ones. A leader then stays
+    /// awake if it can. Returns whether it does.
+    pub(super) fn watches_voters(&self, now: Instant) -> bool {
+        let is_any_full =
+            self.replica.state().reserve_only() || !self.full_nodes.all(now).is_empty();
+        is_any_full && self.replica.wake_if_among_few()
     }
 
     /// A leader whose quorum needs a full voter may never commit. Its writes fail for lack of space, and do not time out.

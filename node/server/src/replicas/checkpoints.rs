@@ -1,6 +1,6 @@
 //! Makes a node's periodic checkpoints.
 //!
-//! After each one it compacts the logs, returns spare space and defragments chunks.
+//! Each round makes one if it is due. It then compacts the logs, returns spare space and defragments chunks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,10 @@ use crate::error::NodeError;
 use crate::replicas::horizons::HorizonTracker;
 use crate::replicas::log_compaction::LogCompactor;
 
-/// The interval between checkpoints (P10).
-const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// A checkpoint of few rows in a large database waits up to this many intervals, so that more rows share pages.
-const SPARSE_EVERY: u32 = 8;
-/// The shortest pause between checkpoints, which applies when the log needs space.
-const CHECKPOINT_PAUSE: Duration = Duration::from_millis(20);
+/// The interval between rounds.
+const ROUND_EVERY: Duration = Duration::from_secs(1);
+/// The shortest pause between rounds, which applies when the log needs space.
+const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Makes a node's periodic checkpoints.
 pub(crate) struct Checkpointer<R: Runtime> {
@@ -43,51 +41,49 @@ impl<R: Runtime> Checkpointer<R> {
         let mut defrag = DefragPacer::default();
         let mut trim = TrimPacer::default();
         while !self.context.is_stopped() {
-            // P10: every second, or sooner when the log or memory is short of space.
-            if self
-                .context
-                .until_stopped(self.wait_until_due())
-                .await
-                .is_none()
-            {
+            let Some(is_early) = self.context.until_stopped(self.next_round()).await else {
                 return;
-            }
+            };
             let replicas = self.context.replica_context();
             horizons.update().await;
-            match self.context.checkpoint().await {
-                Ok(()) => {
-                    compactor.compact().await;
-                    if let Err(error) = replicas.state.discard_void_differences().await {
-                        self.context.health().node_failed(&error);
+            if is_early || replicas.state.is_checkpoint_due(&replicas.log) {
+                match self.context.checkpoint().await {
+                    Ok(()) => {}
+                    // The stopped log has failed the checkpoint, which is no fault.
+                    Err(NodeError::Checkpoint(CheckpointError::Log(_)))
+                        if self.context.is_stopped() =>
+                    {
+                        return;
                     }
-                    if let Err(error) = replicas.state.give_back_spare(&mut spare).await {
-                        self.context.health().node_failed(&error);
-                    }
-                    if let Err(error) = trim.run(&replicas.state).await {
-                        self.context.health().node_failed(&error);
-                    }
-                    if let Err(error) = defrag.run(&replicas.state).await {
-                        tracing::info!(%error, "cannot rewrite a fragmented chunk");
+                    Err(error) => {
+                        self.checkpoint_failed(&error);
+                        continue;
                     }
                 }
-                // The stopped log has failed the checkpoint, which is no fault.
-                Err(NodeError::Checkpoint(CheckpointError::Log(_)))
-                    if self.context.is_stopped() => {}
-                Err(error) => self.checkpoint_failed(&error),
+            }
+            compactor.compact().await;
+            if let Err(error) = replicas.state.discard_void_differences().await {
+                self.context.health().node_failed(&error);
+            }
+            if let Err(error) = replicas.state.give_back_spare(&mut spare).await {
+                self.context.health().node_failed(&error);
+            }
+            if let Err(error) = trim.run(&replicas.state).await {
+                self.context.health().node_failed(&error);
+            }
+            if let Err(error) = defrag.run(&replicas.state).await {
+                tracing::info!(%error, "cannot rewrite a fragmented chunk");
             }
         }
     }
 
-    async fn wait_until_due(&self) {
-        self.context.runtime().sleep(CHECKPOINT_PAUSE).await;
-        let rest = CHECKPOINT_EVERY.saturating_sub(CHECKPOINT_PAUSE);
+    /// Waits for the next round. Returns true if it is early, because the log or memory is short of space (P10).
+    async fn next_round(&self) -> bool {
+        self.context.runtime().sleep(ROUND_PAUSE).await;
         let replicas = self.context.replica_context();
-        for _ in 0..SPARSE_EVERY {
-            let early = R::Async::select2(replicas.log.needs_room(), replicas.state.crowded());
-            if R::Async::timeout(rest, early).await.is_ok() || !replicas.state.is_sparse() {
-                break;
-            }
-        }
+        let early = R::Async::select2(replicas.log.needs_room(), replicas.state.crowded());
+        let rest = ROUND_EVERY.saturating_sub(ROUND_PAUSE);
+        R::Async::timeout(rest, early).await.is_ok()
     }
 
     /// Any failure but a full disk would stop the node eventually, so it stops now.

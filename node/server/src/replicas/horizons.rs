@@ -110,7 +110,7 @@ impl<R: Runtime> HorizonTracker<R> {
         (time, time > timeline.floor())
     }
 
-    /// Call it before each periodic checkpoint, which makes the record durable together with the state that it describes.
+    /// Call it every second. The next checkpoint makes the record durable together with the state that it describes.
     pub(crate) async fn update(&self) {
         if self.sample()
             && self.context.links().gate().level() >= Some(Level::STALE_READS)
@@ -121,7 +121,7 @@ impl<R: Runtime> HorizonTracker<R> {
             if let Err(error) = self
                 .context
                 .state()
-                .set_node_unpaced(HORIZONS_RECORD, &bytes)
+                .set_node_lazily(HORIZONS_RECORD, &bytes)
                 .await
             {
                 tracing::info!(%error, "cannot save the horizons of the replicas");

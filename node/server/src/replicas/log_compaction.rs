@@ -1,4 +1,4 @@
-//! Decides how much of its log each group keeps after a checkpoint.
+//! Decides how much of its log each group keeps.
 //!
 //! openraft purges entries that are durable in the state, and the log then drops their segments.
 
@@ -100,7 +100,7 @@ impl Span {
     }
 }
 
-/// The groups' applied indexes at recent checkpoints. A follower does not know what the other members lack, but may
+/// The groups' applied indexes in recent rounds. A follower does not know what the other members lack, but may
 /// become the leader. A lagging member then needs its recent entries, or a snapshot before anything can commit.
 #[derive(Default)]
 struct AppliedHistory(VecDeque<(Instant, SortedMap<GroupId, u64>)>);
@@ -232,8 +232,15 @@ impl<R: Runtime> LogCompactor<R> {
                 true => spare.max(self.not_worth_replaying(replica, &span).unwrap_or(0)),
                 false => spare,
             };
+            let state = self.context.state();
+            let durable = state.durably_applied(id).map_or(0, |it| it.index());
+            if spare > durable.max(span.purged) {
+                state.mark_changed();
+            }
+            // A resumed Raft instance takes the applied state for its snapshot, although that may not be durable.
+            let spare = spare.min(durable);
             if spare > span.purged && replica.is_shelved() {
-                // It is purged after the next checkpoint.
+                // It is purged in the next round.
                 replica.wake_paced(WakeReason::Purge);
             } else if spare > span.purged {
                 let raft = replica.raft();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::health::NodeFailure;
+use polyfs_raft::log_driver::NODE_NOTE;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
 use polyfs_raft::store::Found;
@@ -61,6 +62,10 @@ impl<R: Runtime> Startup<R> {
         found: &Found,
     ) -> Result<(), NodeError> {
         self.context.state().recall_holes().await?;
+        if found.logs.contains_key(&NODE_NOTE) {
+            // Otherwise every start would find the damage again.
+            self.context.log().forget_group(NODE_NOTE)?;
+        }
         // A crash may have come between setting a replica aside and retiring it.
         let set_aside = quarantine::load(&self.rollback)?;
         self.marks.add_retired(set_aside);

@@ -89,8 +89,15 @@ impl<R: Runtime> Monitor<R> {
     /// To be called when the replicas are open, before the node talks to peers.
     pub(crate) fn start(self: &Arc<Self>, lost_tail: bool) -> Result<(), NodeError> {
         let mut state = self.state.lock();
-        if let Some(bytes) = self.context.read_record(Ledger::NAME)? {
-            state.restore(Ledger::decode(&bytes).map_err(StoreError::from)?);
+        if let Some(mut ledger) = self.stored_ledger()? {
+            // Without a valid note, the positions are only older.
+            let note = self.context.log().node_note();
+            if let Some(Ok(later)) = note.as_deref().map(Ledger::decode)
+                && !planted!("positions_wait_for_checkpoint")
+            {
+                ledger.advance_peers(&later);
+            }
+            state.restore(ledger);
         }
         if let Some(bytes) = self.context.read_record(MASTER_HISTORY)? {
             state.observe_master(CommittedHistory::from_stored(&bytes).map_err(StoreError::from)?);
@@ -110,6 +117,12 @@ impl<R: Runtime> Monitor<R> {
             .runtime()
             .spawn(async move { poller.poll_often().await });
         Ok(())
+    }
+
+    fn stored_ledger(&self) -> Result<Option<Ledger>, NodeError> {
+        let bytes = self.context.read_record(Ledger::NAME)?;
+        let ledger = bytes.as_deref().map(Ledger::decode).transpose();
+        Ok(ledger.map_err(StoreError::from)?)
     }
 
     fn read_pending_rollback(&self) -> Result<bool, NodeError> {
@@ -242,6 +255,8 @@ impl<R: Runtime> Monitor<R> {
                     Err(error) => tracing::info!(%error, "cannot save log positions yet"),
                 }
             }
+            // A failed log stops the node.
+            let _ = self.context.log().flush_node_note();
             self.context.runtime().rest(SAVE_EVERY).await;
         }
     }
@@ -256,24 +271,37 @@ impl<R: Runtime> Monitor<R> {
                 .await?;
             self.context.checkpoint().await?;
         }
-        self.context
-            .write_record(Ledger::NAME, &ledger.to_stored())
-            .await?;
+        self.save_ledger(&ledger).await?;
         if let Some(bytes) = master_history.map(|it| it.to_stored())
             && self.context.read_record(MASTER_HISTORY)?.as_ref() != Some(&bytes)
         {
             self.context.write_record(MASTER_HISTORY, &bytes).await?;
         }
         if let Some(batch) = self.watermark.get() {
-            self.context
-                .write_record(WATERMARK, &batch.encode())
-                .await?;
+            let state = self.context.state();
+            state.set_node_lazily(WATERMARK, &batch.encode()).await?;
         }
         if !self.state.lock().is_run_durable() {
             self.context.checkpoint().await?;
             self.state.lock().checkpointed(&ledger);
         }
         Ok(())
+    }
+
+    /// The peers' positions advance with every write, so they go into the log and cause no checkpoint.
+    async fn save_ledger(&self, ledger: &Ledger) -> Result<(), NodeError> {
+        let mut stored = self.stored_ledger()?.unwrap_or_default();
+        if stored == *ledger {
+            return Ok(());
+        }
+        stored.advance_peers(ledger);
+        let bytes = ledger.to_stored();
+        if stored != *ledger {
+            return self.context.write_record(Ledger::NAME, &bytes).await;
+        }
+        let (state, note) = (self.context.state(), ledger.of_peers().to_stored());
+        self.context.log().set_node_note(note.into());
+        Ok(state.set_node_lazily(Ledger::NAME, &bytes).await?)
     }
 
     async fn poll_often(self: &Arc<Self>) {

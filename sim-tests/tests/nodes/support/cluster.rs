@@ -76,11 +76,23 @@ impl Cluster {
     }
 
     pub(crate) async fn bootstrap_with_levels(seed: u64, levels: Levels) -> Self {
-        let mut cluster = Self {
-            dirs: BTreeMap::from([(1, disk(seed))]),
+        Self::bootstrap_from(Self {
             levels,
             ..Self::empty(seed)
-        };
+        })
+        .await
+    }
+
+    pub(crate) async fn bootstrap_with_log(seed: u64, log: LogConfig) -> Self {
+        Self::bootstrap_from(Self {
+            log,
+            ..Self::empty(seed)
+        })
+        .await
+    }
+
+    async fn bootstrap_from(mut cluster: Self) -> Self {
+        cluster.dirs.insert(1, disk(cluster.seed));
         cluster.start(1).await;
         let options = Bootstrap {
             process: 1,

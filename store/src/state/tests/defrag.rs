@@ -102,3 +102,66 @@ fn a_chunk_that_is_deleted_meanwhile_stays_deleted() {
     batch.commit().unwrap();
     assert_eq!(db.defragmenter().rewrite(&chunk), Ok(false));
 }
+
+fn overwrite(db: &StateDb<MemoryDir>, key: &[u8], pages: impl Iterator<Item = u8>) {
+    let mut batch = db.begin().unwrap();
+    for page in pages {
+        let mut state = batch.lineage(LINEAGE).unwrap();
+        let offset = u64::from(page) * 4096;
+        state.write_small(key, offset, &[page; 4096]).unwrap();
+    }
+    batch.commit().unwrap();
+}
+
+/// The number of chunks that are rewritten now.
+fn rewrite_due(db: &StateDb<MemoryDir>, extra_pieces_max: usize) -> usize {
+    let (defragmenter, mut count) = (db.defragmenter(), 0);
+    while defragmenter.has_due_work() {
+        if let Some(chunk) = defragmenter.prepare_due(extra_pieces_max).unwrap() {
+            count += usize::from(defragmenter.rewrite(&chunk).unwrap());
+        }
+    }
+    count
+}
+
+#[test]
+fn a_chunk_that_is_written_after_its_copy_keeps_the_write() {
+    let (_dir, db) = fragmented();
+    let chunk = db.defragmenter().prepare().unwrap().unwrap();
+    overwrite(&db, KEYS[0], PAGES..=PAGES);
+    assert_eq!(db.defragmenter().rewrite(&chunk), Ok(false));
+    let (view, offset) = (db.view().unwrap(), u64::from(PAGES) * 4096);
+    assert!(view.read_chunk(LINEAGE, KEYS[0], offset, 1).unwrap() == [PAGES][..]);
+}
+
+#[test]
+fn a_chunk_is_rewritten_when_it_has_settled_and_then_not_before_the_backoff_ends() {
+    let (_dir, db) = fragmented();
+    let defragmenter = db.defragmenter();
+    defragmenter.end_period();
+    assert_eq!(rewrite_due(&db, 32), 0);
+    overwrite(&db, KEYS[0], 0..1);
+    defragmenter.end_period();
+    assert_eq!(rewrite_due(&db, 32), 1, "the other is still being written");
+    overwrite(&db, KEYS[1], (0..PAGES).rev());
+    defragmenter.end_period();
+    defragmenter.end_period();
+    assert_eq!(rewrite_due(&db, 32), 1, "the other was rewritten recently");
+    defragmenter.end_backoff();
+    assert_eq!(rewrite_due(&db, 32), 1);
+    checkpoint(&db);
+    assert_contiguous(&db);
+}
+
+#[test]
+fn a_slightly_fragmented_chunk_is_rewritten_only_after_a_sequential_read() {
+    let (_dir, db) = fragmented();
+    db.defragmenter().end_period();
+    db.defragmenter().end_period();
+    for (len, rewritten) in [(8 << 10, 0), (128 << 10, 1)] {
+        let view = db.view().unwrap();
+        let map = view.chunk_map(LINEAGE, KEYS[0]).unwrap().unwrap();
+        view.note_read(LINEAGE, KEYS[0], &map, len);
+        assert_eq!(rewrite_due(&db, 48), rewritten);
+    }
+}

@@ -299,11 +299,11 @@ fn a_gap_in_a_groups_log_panics() {
 #[should_panic(expected = "written once, to an extent")]
 fn a_large_inline_payload_panics() {
     let config = LogConfig {
-        segment_bytes: 1 << 20,
-        batch_bytes_max: 512 << 10,
+        segment_bytes: 8 << 20,
+        batch_bytes_max: 4 << 20,
         ..small()
     };
-    let _ = Rig::new(config).push(entry(1, 1, 1, in_log((256 << 10) + 1, 1)));
+    let _ = Rig::new(config).push(entry(1, 1, 1, in_log((2 << 20) + 1, 1)));
 }
 
 #[test]

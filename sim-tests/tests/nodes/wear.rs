@@ -1,0 +1,98 @@
+//! What light work and idleness cost a node's disk and link, in counts.
+
+use std::time::Duration;
+
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::level::Levels;
+use polyfs_store::disk::Dir as _;
+
+use crate::nodes::pool_life::unmount;
+use crate::nodes::rollback::{three_nodes, wait};
+use crate::nodes::stale::kill_all_but;
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::{once, time};
+
+const NODES: [u64; 3] = [1, 2, 3];
+
+/// The bytes that a node has written to the files with this prefix.
+fn written(cluster: &Cluster, node: u64, prefix: &str) -> usize {
+    let dir = &cluster.dirs[&node];
+    let names = dir.list().expect("the disk works");
+    let names = names.iter().filter(|it| it.starts_with(prefix));
+    names.map(|it| dir.bytes_written(it)).sum()
+}
+
+/// Counts the seconds in which node 2 makes a checkpoint, while `step` runs once in each.
+async fn checkpoints(cluster: &Cluster, seconds: usize, step: impl AsyncFn(usize)) -> usize {
+    let mut count = 0;
+    for second in 0..seconds {
+        let before = written(cluster, 2, "state");
+        step(second).await;
+        wait(1).await;
+        count += usize::from(written(cluster, 2, "state") > before);
+    }
+    count
+}
+
+#[test]
+fn a_write_a_second_costs_a_checkpoint_a_minute_and_survives_a_power_cut() {
+    once(async || {
+        const LINE: [u8; 100] = [b'x'; 100];
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "log", &[b'x'; 10_000]).await;
+        wait(70).await;
+        let append = async |line| mount.overwrite("log", 10_000 + line * 100, &LINE).await;
+        let first = async |second| {
+            if second == 0 {
+                append(0).await;
+            }
+        };
+        assert_eq!(checkpoints(&cluster, 70, first).await, 1, "for one line");
+
+        let logged = NODES.map(|node| written(&cluster, node, "log-"));
+        let steady = checkpoints(&cluster, 150, async |second| append(1 + second).await).await;
+        assert_eq!(steady, 2, "in 150 s");
+        for (node, before) in NODES.into_iter().zip(logged) {
+            // The data and the size each take one.
+            let batches = (written(&cluster, node, "log-") - before) / 4096;
+            assert!(batches <= 150 * 2 + 20, "{batches} batches on node {node}");
+        }
+
+        drop(mount);
+        kill_all_but(&mut cluster, &[]).await;
+        for node in NODES {
+            cluster.start(node).await;
+        }
+        cluster.until_ok(3).await;
+        let mount = cluster.mount(1).await;
+        assert!(mount.read(mount.root, "log").await == vec![b'x'; 10_000 + 151 * 100]);
+    });
+}
+
+#[test]
+fn the_regions_of_a_small_idle_cluster_are_quiescent_and_still_fail_over_in_time() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let mount = cluster.mount(2).await;
+        mount.write(mount.root, "file", &[1; 10_000]).await;
+        unmount(mount).await;
+        let sent = |cluster: &Cluster| NODES.map(|it| cluster.fabric.bytes_sent(&name(it)));
+        wait(20).await;
+        let before: u64 = sent(&cluster).iter().sum();
+        wait(60).await;
+        let rate = (sent(&cluster).iter().sum::<u64>() - before) / 60;
+        assert!(rate < 2000, "the nodes send {rate} bytes a second");
+        for group in cluster.nodes.values().flat_map(|it| it.groups()) {
+            let (id, replica) = (group.replica().group(), group.replica());
+            assert_eq!(replica.is_quiet(), id != GroupId::MASTER, "{id}");
+        }
+
+        let leader = cluster.leader(GroupId(1)).expect("it has one");
+        cluster.kill(leader).await;
+        time::sleep(Duration::from_millis(800)).await;
+        for group in cluster.groups() {
+            assert!(cluster.leader(group).is_some(), "{group} has no leader");
+        }
+    });
+}
