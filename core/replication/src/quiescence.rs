@@ -226,8 +226,9 @@ impl<L: Copy + Eq> Quiescence<L> {
 
     /// Whether all regions of the node are quiescent, or nine in ten of many. The master group never is.
     #[must_use]
-    pub const fn is_mostly_quiescent(&self) -> bool {
-        self.quiescent > 0 && self.quiescent + 1 >= self.replicas
+    pub fn is_mostly_quiescent(&self) -> bool {
+        let awake = usize::from(self.awake.contains(&GroupId::MASTER));
+        self.quiescent > 0 && self.quiescent + awake >= self.replicas
             || self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
     }
 

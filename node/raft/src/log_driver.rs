@@ -113,6 +113,8 @@ pub(super) struct LogState<R: Runtime> {
     lone: LonePayloads,
     /// The largest payload that may go without an extent if the free space is fragmented.
     scattered_bytes_max: usize,
+    /// Until then, more such payloads are expected.
+    scatters_until: Instant,
     bulk: SortedMap<(GroupId, u64), Bulk>,
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
@@ -225,6 +227,7 @@ impl<R: Runtime> SharedLog<R> {
             next_stage: 0,
             lone: LonePayloads::default(),
             scattered_bytes_max: 0,
+            scatters_until: Instant::default(),
             bulk: SortedMap::new(),
             bulk_order: VecDeque::new(),
             bulk_bytes: 0,
@@ -622,7 +625,8 @@ impl<R: Runtime> Inner<R> {
                         return;
                     }
                     self.carry_forward().await;
-                    mark.written(idle);
+                    let pressure = self.log_state.lock().index.pressure();
+                    mark.written(idle, pressure > Pressure::None);
                     idle = false;
                 }
                 Ok(None) if idle => {
@@ -736,7 +740,7 @@ impl<R: Runtime> Inner<R> {
             let mut log_state = self.log_state.lock();
             for (append, pins) in staged.into_iter().zip(pins) {
                 match pins {
-                    Some(pins) => log_state.ready.push_back(Stored { append, pins }),
+                    Some(pins) => log_state.add_ready(append, pins, self.runtime.now().mono),
                     None => waiting.push_back(append),
                 }
             }

@@ -34,6 +34,8 @@ pub struct Timeline {
     is_dirty: bool,
     /// The last change of each file that has not been at rest during a save. `None` stands for unlisted files.
     unsettled: SortedMap<Option<Ino>, Duration>,
+    /// The latest change that has left `unsettled`. A replica that was behind may prove it only later.
+    settled: Duration,
 }
 
 impl Timeline {
@@ -50,6 +52,7 @@ impl Timeline {
             is_stored: stored.is_some(),
             is_dirty: false,
             unsettled: SortedMap::new(),
+            settled: Duration::ZERO,
         }
     }
 
@@ -152,8 +155,12 @@ impl Timeline {
     /// Records that a replica has applied all that was committed before `horizon`.
     pub fn raise_horizon(&mut self, replica: (GroupId, ReplicaId), horizon: Duration) {
         if self.horizon(replica) < Some(horizon) {
-            if self.record.horizons.insert(replica, horizon).is_none() {
-                self.unsettled.entry(None).or_insert(horizon);
+            let unproven = match self.record.horizons.insert(replica, horizon) {
+                Some(old) => Some(self.settled).filter(|settled| old < *settled),
+                None => Some(horizon),
+            };
+            if let Some(changed) = unproven {
+                self.unsettled.entry(None).or_insert(changed);
             }
             self.is_dirty = true;
         }
@@ -192,8 +199,10 @@ impl Timeline {
     pub(crate) fn take_unsaved(&mut self, now: Instant) -> Option<Vec<u8>> {
         let saved = self.time(now);
         self.record.saved = saved;
-        self.unsettled
-            .retain(|_, changed| saved < *changed + AT_REST_AFTER);
+        let is_at_rest = |changed: &Duration| *changed + AT_REST_AFTER <= saved;
+        let at_rest = self.unsettled.values().copied().filter(is_at_rest);
+        self.settled = at_rest.fold(self.settled, Duration::max);
+        self.unsettled.retain(|_, changed| !is_at_rest(changed));
         (self.is_stored && std::mem::take(&mut self.is_dirty)).then(|| self.record.to_stored())
     }
 }
@@ -238,6 +247,21 @@ mod tests {
             timeline.has_unsaved_proof(at(*second)) && timeline.take_unsaved(at(*second)).is_some()
         });
         assert_eq!(Vec::from_iter(saves), [5]);
+    }
+
+    #[test]
+    fn a_late_proof_is_saved_at_once() {
+        let (mut timeline, replica) = (Timeline::load(None, at(0)), (GroupId(1), ReplicaId(1)));
+        timeline.request_save();
+        timeline.raise_horizon(replica, Duration::ZERO);
+        timeline.note_files(&[(Ino(1), ctime(1))], at(1));
+        let saves = (1..100).filter(|second| {
+            if *second >= 9 {
+                timeline.raise_horizon(replica, Duration::from_secs(*second));
+            }
+            timeline.has_unsaved_proof(at(*second)) && timeline.take_unsaved(at(*second)).is_some()
+        });
+        assert_eq!(Vec::from_iter(saves), [5, 6, 9]);
     }
 
     #[test]

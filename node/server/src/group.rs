@@ -458,7 +458,7 @@ impl<R: Runtime> Driver<R> {
         (raft.metrics(), raft.server_metrics())
     }
 
-    fn quiesce_if_idle(&self, now: Instant) {
+    fn quiesce_if_idle(&mut self, now: Instant) {
         let idle_for = now.since(self.active_at);
         if self.leading.is_none() {
             let last_request = *self.last_request.lock();

@@ -36,8 +36,8 @@ def restart(cluster: Cluster) -> float:
 
 def measure(cluster: Cluster, figures: Figures) -> None:
     cluster.await_health()
-    # A checkpoint empties the log.
-    time.sleep(10)
+    # A checkpoint empties the log, within a minute.
+    time.sleep(70)
     figures |= {"regions": cluster.regions(), "idle memory (MB)": cluster.megabytes()}
     figures["descriptors"] = len(list(Path(f"/proc/{cluster.servers[NODE].pid}/fd").iterdir()))
     figures["database (MB)"] = (cluster.data / NODE / "state.redb").stat().st_blocks * 512 / 1e6

@@ -21,8 +21,8 @@ pub(super) const LAST_NODE: TestCase = TestCase {
 
 const NODES: usize = 5;
 const LIMIT: Duration = Duration::from_secs(60);
-/// A file is at rest once every node has made a checkpoint after its change. No command shows that.
-const REST: Duration = Duration::from_secs(5);
+/// A stale mount serves the files that have been unchanged for this long (docs/guides/stale-mounts.md).
+const REST: Duration = Duration::from_secs(10);
 const SIZES: [u64; 5] = [0, 100, 5000, 70_000, 2_500_000];
 
 /// It ends in zeros, as a missed append would.

@@ -3,6 +3,7 @@
 //! An extent is synced before the record that points to it (P10, rule 1).
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_net::runtime::Runtime;
@@ -19,11 +20,13 @@ use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, PayloadRef, Pressure};
 
-use super::{Bulk, LogState, NewEntry, Pins, SharedLog, Staged};
+use super::{Bulk, LogState, NewEntry, Pins, SharedLog, Staged, Stored};
 use crate::memory::MemoryBudget;
 
 /// At least this many bytes of payloads share a sync, if that many wait.
 const ROUND_BYTES_MIN: usize = 4 << 20;
+/// The free space counts as scattered for this long after a payload has found no run.
+const SCATTERED_PERIOD: Duration = Duration::from_secs(60);
 
 impl<R: Runtime> SharedLog<R> {
     /// Sets the node's memory budget.
@@ -47,6 +50,13 @@ impl<R: Runtime> SharedLog<R> {
     #[must_use]
     pub fn memory(&self) -> MemoryBudget {
         self.log_state().memory
+    }
+
+    /// Whether large payloads have recently gone into the log because the free space is scattered. The log cannot grow
+    /// then, and cannot purge uncommitted entries, so leaders keep few of them.
+    #[must_use]
+    pub fn holds_scattered_payloads(&self) -> bool {
+        self.runtime().now().mono < self.log_state().scatters_until
     }
 
     /// Whether the budget allows another payload of a group to wait for the disk. Its first one always may.
@@ -171,6 +181,15 @@ impl<R: Runtime> LogState<R> {
         }
         let is_lone = self.lone.offer(now(), bytes, self.index.durable());
         !is_lone || self.is_out_of_space || self.index.pressure() > Pressure::None
+    }
+
+    /// Queues an append for the index, once its extents are synced.
+    pub(super) fn add_ready(&mut self, append: Staged<R>, pins: Pins, now: Instant) {
+        let mut entries = append.entries.iter().zip(&pins);
+        if entries.any(|(it, pin)| pin.is_none() && it.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN) {
+            self.scatters_until = now + SCATTERED_PERIOD;
+        }
+        self.ready.push_back(Stored { append, pins });
     }
 
     /// Takes the next round of staged appends. The payloads of truncated or purged entries are dropped, so that they do

@@ -40,8 +40,8 @@ impl<I: Instant> MarkTimer<I> {
         self.due
     }
 
-    /// Records that a batch has ended. `was_idle` if this timer caused it.
-    pub(super) fn written(&mut self, was_idle: bool) {
+    /// Records that a batch has ended. `was_idle` if this timer caused it, and `needs_room` if the log is nearly full.
+    pub(super) fn written(&mut self, was_idle: bool, needs_room: bool) {
         let now = I::now();
         let previous = match was_idle {
             true => None,
@@ -54,7 +54,8 @@ impl<I: Instant> MarkTimer<I> {
             false => 0,
         };
         let delay = match follows(BUSY_INTERVAL) {
-            _ if self.marks >= WASTED_MARKS_MAX && !was_idle => TRICKLE_DELAY,
+            // A purged segment is reusable only after another batch.
+            _ if self.marks >= WASTED_MARKS_MAX && !was_idle && !needs_room => TRICKLE_DELAY,
             true => BUSY_DELAY,
             false => DELAY,
         };

@@ -79,7 +79,7 @@ impl<R: Runtime> Inner<R> {
     /// by itself on a full disk, because a full log has no batches to trigger it.
     async fn grow(self: Arc<Self>, segment: NewSegment) {
         while !self.stopped.load(Ordering::Acquire) {
-            if self.is_inside_headroom() {
+            if self.must_spare_disk() {
                 self.log_state.lock().index.stop_growing();
                 self.wait_until_short().await;
                 continue;
@@ -101,15 +101,19 @@ impl<R: Runtime> Inner<R> {
         self.growing.store(false, Ordering::Release);
     }
 
-    /// Whether another segment would come out of the disk's headroom. The log never shrinks, and a follower that cannot
-    /// apply its entries would grow it to its limit.
-    fn is_inside_headroom(&self) -> bool {
+    /// Whether another segment would come out of the disk's headroom, or of the last space beside scattered blocks. The log
+    /// never shrinks, and a follower that cannot apply its entries would grow it to its limit.
+    fn must_spare_disk(&self) -> bool {
+        let (segments, scatters_until) = {
+            let log_state = self.log_state.lock();
+            (log_state.index.segments(), log_state.scatters_until)
+        };
         let separate = self.dir.database_dir();
         let dir = separate.as_ref().unwrap_or(&self.dir);
         let headroom = dir.headroom_bytes();
-        headroom > 0
-            && self.log_state.lock().index.segments() >= SEGMENTS_NEEDED
-            && dir.space().is_ok_and(|space| space.free < headroom)
+        segments >= SEGMENTS_NEEDED
+            && (self.runtime.now().mono < scatters_until
+                || headroom > 0 && dir.space().is_ok_and(|space| space.free < headroom))
     }
 
     /// Waits until the log is short of space again. Until then, any freed disk space is left to other users.

@@ -95,7 +95,7 @@ impl DefragPacer {
             }
             let (copier, limit) = (db.defragmenter(), self.extra_pieces_max(began));
             let copy = move || copier.prepare_due(limit);
-            let copied = runtime.blocking(Lane::Checkpoint, copy).await;
+            let copied = runtime.blocking(Lane::Read, copy).await;
             let pieces = copied
                 .as_ref()
                 .ok()

@@ -90,10 +90,10 @@ impl<R: Runtime> BulkWrites<R> {
     /// Updates the gate's measurements, and returns the time.
     fn observe(&mut self) -> Instant {
         let now = self.runtime.now().mono;
-        let has_commits = self.links.uplink().has_commits(now);
+        let is_narrow = self.links.uplink().has_commits(now) || self.log.holds_scattered_payloads();
         let round_trip = self.links.round_trip_in(self.group);
         self.gate
-            .observe(has_commits, round_trip, self.log.write_time());
+            .observe(is_narrow, round_trip, self.log.write_time());
         now
     }
 }

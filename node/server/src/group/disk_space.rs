@@ -65,10 +65,15 @@ impl<R: Runtime> Driver<R> {
 
     /// Beside a full disk, only the age of their acknowledgements tells slow voters from dead ones. A leader then stays
     /// awake if it can. Returns whether it does.
-    pub(super) fn watches_voters(&self, now: Instant) -> bool {
+    pub(super) fn watches_voters(&mut self, now: Instant) -> bool {
         let is_any_full =
             self.replica.state().reserve_only() || !self.full_nodes.all(now).is_empty();
-        is_any_full && self.replica.wake_if_among_few()
+        let was_quiet = self.replica.is_quiet();
+        let watches = is_any_full && self.replica.wake_if_among_few();
+        if watches && was_quiet {
+            self.led_since = now;
+        }
+        watches
     }
 
     /// A leader whose quorum needs a full voter may never commit. Its writes fail for lack of space, and do not time out.

@@ -182,11 +182,16 @@ impl<R: Runtime> ShardStore<R> {
             return Err(ShardError::Full);
         }
         let (files, content) = (Arc::clone(self.state.db().data()), bytes.clone());
-        let write =
-            move || (ContentHash::of(&content) == hash).then(|| files.write_extent(&content, 0));
+        let write = move || {
+            let extent = || {
+                let has_run = !files.fits_only_scattered(content.len());
+                has_run.then(|| files.write_extent(&content, 0)).transpose()
+            };
+            (ContentHash::of(&content) == hash).then(extent)
+        };
         let written = self.runtime.blocking(Lane::Read, write).await;
         let written = written.ok_or(ShardError::Invalid)?.map_err(write_error)?;
-        let (key, extent) = (table::key(id), written.pin.extent());
+        let (key, extent) = (table::key(id), written.as_ref().map(|it| it.pin.extent()));
         let record = ShardRecord {
             hash,
             bytes: len,
@@ -195,7 +200,10 @@ impl<R: Runtime> ShardStore<R> {
         let stored = self.change(|shards| {
             self.recent.lock().insert(id);
             table::remove(shards, id)?;
-            shards.write_extent(&key, 0, extent, 0..len, Some(&bytes[..]))?;
+            match extent {
+                Some(extent) => shards.write_extent(&key, 0, extent, 0..len, Some(&bytes[..]))?,
+                None => shards.write_small(&key, 0, &bytes)?,
+            }
             shards.put(&key, &record.to_stored())
         });
         stored.await.map_err(write_error)
