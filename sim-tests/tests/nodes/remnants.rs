@@ -417,6 +417,9 @@ fn a_missed_child_converges_on_a_nearly_full_disk() {
         leave_free(dir, 2 * HEADROOM);
         dir.set_headroom(HEADROOM);
         leave_free(dir, 2 * HEADROOM + (1 << 20) - node.room().free);
+        scene.await_children().await;
+        // Status rightly warns of so full a disk.
+        leave_free(dir, 1 << 30);
         scene.assert_converges().await;
     });
 }
