@@ -28,9 +28,9 @@ pub struct OpenFlags {
     pub append: bool,
     /// Truncate to zero length (O_TRUNC).
     pub truncate: bool,
-    /// Each write is durable when it returns (O_SYNC, O_DSYNC).
+    /// Each write is durable when it returns, as after fsync (O_SYNC).
     pub sync: bool,
-    /// Bypass caches (O_DIRECT).
+    /// Bypass caches (O_DIRECT). Each write is durable when it returns, as after fdatasync.
     pub direct: bool,
     /// Fail a create if the name exists (O_EXCL).
     pub exclusive: bool,

@@ -28,6 +28,8 @@ pub(crate) struct Write {
     pub(crate) origin: WriteFlags,
     /// The descriptor's current flags, plus this write's `RWF_SYNC` or `RWF_DSYNC`.
     pub(crate) flags: OpenFlags,
+    /// They include O_DSYNC, which is part of O_SYNC.
+    pub(crate) syncs_data: bool,
     pub(crate) reply: ReplyWrite,
 }
 
@@ -49,7 +51,7 @@ impl Write {
     /// The kernel follows a buffered synchronous write with FSYNC, but not a direct one.
     fn needs_sync(&self) -> bool {
         !self.is_mapped()
-            && (self.flags.direct || (self.flags.sync && self.is_direct()))
+            && (self.flags.direct || (self.syncs_data && self.is_direct()))
             && !self.cx.pages.mode(self.ino, self.handle).is_synchronous
     }
 
@@ -126,7 +128,7 @@ impl Write {
         let sync = Call::Sync {
             ino: self.ino,
             handle: Some(self.handle),
-            data_only: false,
+            data_only: !self.flags.sync,
         };
         let requests = Arc::clone(&self.cx.requests);
         requests.call(self.caller, sync, |outcome| self.finish(running, outcome));

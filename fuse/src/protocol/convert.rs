@@ -133,7 +133,12 @@ pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// The flags of open(2) that matter here.
+/// Whether each write must be followed by the equivalent of fdatasync, or of fsync.
+pub(crate) const fn syncs_data(flags: i32) -> bool {
+    flags & libc::O_DSYNC != 0
+}
+
+/// The flags of open(2) that matter here. O_DSYNC alone is not among them: each write is followed by a sync of its data.
 pub(crate) fn open_flags(flags: i32) -> OpenFlags {
     let access = flags & libc::O_ACCMODE;
     OpenFlags {
@@ -141,7 +146,7 @@ pub(crate) fn open_flags(flags: i32) -> OpenFlags {
         write: access == libc::O_WRONLY || access == libc::O_RDWR,
         append: flags & libc::O_APPEND != 0,
         truncate: flags & libc::O_TRUNC != 0,
-        sync: flags & (libc::O_SYNC | libc::O_DSYNC) != 0,
+        sync: flags & libc::O_SYNC == libc::O_SYNC,
         direct: flags & libc::O_DIRECT != 0,
         exclusive: flags & libc::O_EXCL != 0,
     }

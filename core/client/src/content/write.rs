@@ -114,8 +114,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     let waits = flags.sync || flags.direct;
     if waits {
         let target = file.back.writes;
-        file.back.wanted = target;
-        file.back.timely = target;
+        file.back.want(target, !flags.sync);
         file.back.syncs.push(SyncWaiter {
             id: *id,
             target,

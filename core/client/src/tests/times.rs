@@ -7,7 +7,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{TIMES_BEHIND, TIMES_BEHIND_UNSEEN};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::vfs::{Call, Handle, Reply};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
 use super::content::{BOTH, create, end, open, read, start_sync, sync, write};
 use super::harness::Net;
@@ -196,6 +196,29 @@ fn fdatasync_leaves_times_to_a_later_fsync() {
     assert_eq!(net.cluster.executed, executed + 1, "and now the time");
     let (committed, reported) = times(&mut net, file.0);
     assert_eq!(committed, reported);
+}
+
+#[test]
+fn a_direct_overwrite_leaves_its_time_for_later_unless_it_is_synchronous() {
+    for sync_flag in [false, true] {
+        let mut net = Net::new(1, 5);
+        let file = create(&mut net, 0);
+        write(&mut net, 0, file, 0, &[1; 9000]);
+        sync(&mut net, 0, file.0);
+        let flags = OpenFlags {
+            direct: true,
+            sync: sync_flag,
+            ..BOTH
+        };
+        let direct = (file.0, open(&mut net, 0, file.0, flags));
+        net.pass(Duration::from_millis(200));
+        let executed = net.cluster.executed;
+        write(&mut net, 0, direct, 1000, b"data");
+        assert_eq!(net.cluster.executed - executed, u64::from(sync_flag));
+        net.pass(Duration::from_secs(2));
+        let (committed, reported) = times(&mut net, file.0);
+        assert_eq!(committed, reported);
+    }
 }
 
 #[test]
