@@ -13,6 +13,7 @@
 
 mod absences;
 mod admin;
+mod commit_sources;
 mod conditions;
 mod copies;
 mod decide;
@@ -61,7 +62,7 @@ pub use polyfs_schema::split::Measure;
 use polyfs_schema::split::Split;
 use polyfs_schema::status::{Vitals, is_low_on_space};
 use polyfs_schema::time::{Instant, Now};
-use polyfs_schema::writer::WriteCount;
+use polyfs_schema::writer::{CommitCount, WriteCount};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
@@ -132,6 +133,7 @@ pub struct Controller {
     conditions: conditions::Conditions,
     boot_ids: SortedMap<NodeId, u128>,
     locality: locality::Locality,
+    commit_sources: commit_sources::CommitSources,
     /// The regions of pools that have sealed blocks, in order.
     sealed: Vec<GroupId>,
     lag: lag::Lag,
@@ -208,6 +210,7 @@ impl Controller {
             conditions: conditions::Conditions::NONE,
             boot_ids: SortedMap::new(),
             locality: locality::Locality::NONE,
+            commit_sources: commit_sources::CommitSources::NONE,
             sealed: Vec::new(),
             lag: lag::Lag::NONE,
             stalls: stalls::Stalls::NONE,
@@ -299,6 +302,11 @@ impl Controller {
     /// Records a node's counts of writes, by which local volumes follow their writers.
     pub fn count_writes(&mut self, counts: &[WriteCount]) {
         counts.iter().for_each(|count| self.locality.count(count));
+    }
+
+    /// Records a node's counts of commits, by which leaders follow their writers.
+    pub fn count_commits(&mut self, now: Instant, counts: &[CommitCount]) {
+        self.commit_sources.record(now, counts);
     }
 
     /// Runs before the same heartbeat's report ends the node's silence.
@@ -410,6 +418,7 @@ impl Controller {
         self.uplinks.expire(now);
         self.mounts.refresh(now, state);
         self.locality.refresh(now, state);
+        self.commit_sources.expire(now);
         self.transferred
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led

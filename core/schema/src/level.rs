@@ -138,6 +138,8 @@ impl Level {
     pub const COPY_ONLY_NODES: Self = Self(10);
     /// A payload of up to 2 MiB is stored in the log if the free space is too fragmented for an extent.
     pub const SCATTERED_PAYLOADS: Self = Self(10);
+    /// Nodes report which machines send the commits of each region.
+    pub const COMMIT_SOURCES: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -272,6 +272,8 @@ pub enum VolumeRequest {
     ReportWrites(Vec<super::writer::WriteCount>),
     /// A page of the declarations of the volumes with higher IDs. Level 10.
     Declarations(VolumeId),
+    /// A node's counts of commits by region. The response is [`VolumeReply::WritesCounted`]. Level 10.
+    ReportCommits(Vec<super::writer::CommitCount>),
 }
 
 impl VolumeRequest {
@@ -358,6 +360,9 @@ impl VolumeRequest {
                 })
         ) {
             return Level::DECLARED_OPTIONS;
+        }
+        if matches!(self, Self::ReportCommits(_)) {
+            return Level::COMMIT_SOURCES;
         }
         if matches!(
             self,

@@ -1,10 +1,11 @@
 //! The records and messages of exclusive volumes, which admit one writable mount (P16). They need feature level 8 or later.
 
 use alloc::string::String;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{SessionId, VolumeId};
+use super::ids::{GroupId, SessionId, VolumeId};
 
 /// The sessions of a volume's current writer. Session IDs only rise, so any one of them proves a mount's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +71,33 @@ impl WriteCount {
     pub const fn new(volume: VolumeId, machine: u128, requests: u32) -> Self {
         Self {
             volume,
+            machine,
+            requests,
+        }
+    }
+}
+
+/// The commits that a region's replica has received from one mount in [`Self::WINDOW`]. Level 10.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CommitCount {
+    /// The region.
+    pub group: GroupId,
+    /// The boot ID of the mount's kernel, if it is known.
+    pub machine: Option<u128>,
+    /// The number of metadata changes or short writes.
+    pub requests: u32,
+}
+
+impl CommitCount {
+    /// The time that a report covers.
+    pub const WINDOW: Duration = Duration::from_secs(10);
+
+    /// A count with these fields.
+    #[must_use]
+    pub const fn new(group: GroupId, machine: Option<u128>, requests: u32) -> Self {
+        Self {
+            group,
             machine,
             requests,
         }

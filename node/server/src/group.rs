@@ -247,13 +247,8 @@ impl<R: Runtime> Group<R> {
         }
         self.load().note(&request.body);
         self.shared.detector.with(Detector::note_request);
-        if !payload.is_empty()
-            && let Some(volume) = load::place_of(request.body.plain()).and_then(|it| it.pool())
-        {
-            self.shared
-                .write_counts
-                .count(volume, request.header.session);
-        }
+        let (counts, group) = (&self.shared.write_counts, self.replica().group());
+        load::count_write(counts, group, &request, payload.len());
         let answer = self.shared.metrics.timed(&request.body, &payload, answer);
         *self.shared.last_request.lock() = Some(self.shared.runtime.now().mono);
         let pending = PendingRequest {

@@ -1,4 +1,4 @@
-//! Counts the writes to pools, and reports the machines that sent them to the master, for local volumes.
+//! Counts writes by mount, and reports their machines to the master, which moves leaders and local volumes there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,30 +8,59 @@ use polyfs_collections::SortedMap;
 use polyfs_master::operator::Request;
 use polyfs_net::runtime::{Net as _, Runtime};
 use polyfs_net::sessions::Sessions;
-use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::ids::{GroupId, SessionId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::volume::VolumeRequest;
-use polyfs_schema::writer::WriteCount;
+use polyfs_schema::writer::{CommitCount, WriteCount};
 
 use crate::context::Context;
 use crate::master_client::MasterClient;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// A report counts the writes of this many mounts at most.
-const MOUNTS_MAX: usize = 1024;
+/// A report has this many counts at most.
+const COUNTS_MAX: usize = 1024;
 
-/// The writes that this node has received since its last report.
+/// The requests of each mount to each target.
+struct Counts<T>(Mutex<SortedMap<(T, SessionId), u32>>);
+
+impl<T> Default for Counts<T> {
+    fn default() -> Self {
+        Self(Mutex::new(SortedMap::new()))
+    }
+}
+
+impl<T: Copy + Ord> Counts<T> {
+    fn add(&self, target: T, session: SessionId) {
+        let mut counts = self.0.lock();
+        if let Some(count) = counts.get_mut(&(target, session)) {
+            *count = count.saturating_add(1);
+        } else if counts.len() < COUNTS_MAX && session != SessionId::CLUSTER {
+            counts.insert((target, session), 1);
+        }
+    }
+
+    fn take(&self) -> SortedMap<(T, SessionId), u32> {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
+/// The writes that this node has received since its last reports.
 #[derive(Default)]
-pub(crate) struct WriteCounts(Mutex<SortedMap<(VolumeId, SessionId), u32>>);
+pub(crate) struct WriteCounts {
+    pools: Counts<VolumeId>,
+    commits: Counts<GroupId>,
+}
 
 impl WriteCounts {
+    /// Counts a write of any size to a volume's pool.
     pub(crate) fn count(&self, volume: VolumeId, session: SessionId) {
-        let mut counts = self.0.lock();
-        if let Some(count) = counts.get_mut(&(volume, session)) {
-            *count = count.saturating_add(1);
-        } else if counts.len() < MOUNTS_MAX && session != SessionId::CLUSTER {
-            counts.insert((volume, session), 1);
-        }
+        self.pools.add(volume, session);
+    }
+
+    /// Counts a metadata change or a short write.
+    pub(crate) fn count_commit(&self, group: GroupId, session: SessionId) {
+        self.commits.add(group, session);
     }
 
     /// Runs until the node stops. A lost report is not repeated.
@@ -41,19 +70,31 @@ impl WriteCounts {
         sessions: Arc<Sessions>,
         master_client: Arc<MasterClient<R>>,
     ) {
+        let send =
+            |request| master_client.ask_master(MasterRequest::Operator(Request::Volume(request)));
+        let mut window_end = context.runtime().now().mono + CommitCount::WINDOW;
         while !context.is_stopped() {
             context.runtime().rest(REPORT_INTERVAL).await;
             let here = context.runtime().net().machine_id();
-            let counts = std::mem::take(&mut *self.0.lock());
+            let counts = self.pools.take();
             let report = Vec::from_iter(counts.iter().filter_map(|((volume, session), count)| {
                 let machine = sessions.machine_of(*session, here)?;
                 Some(WriteCount::new(*volume, machine, *count))
             }));
             if !report.is_empty() {
-                let request = Request::Volume(VolumeRequest::ReportWrites(report));
-                master_client
-                    .ask_master(MasterRequest::Operator(request))
-                    .await;
+                send(VolumeRequest::ReportWrites(report)).await;
+            }
+            let now = context.runtime().now().mono;
+            if now < window_end {
+                continue;
+            }
+            window_end = now + CommitCount::WINDOW;
+            let counts = self.commits.take();
+            let report = Vec::from_iter(counts.iter().map(|((group, session), count)| {
+                CommitCount::new(*group, sessions.machine_of(*session, here), *count)
+            }));
+            if !report.is_empty() && context.links().gate().level() >= Some(Level::COMMIT_SOURCES) {
+                send(VolumeRequest::ReportCommits(report)).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! On six hosts, a local volume commits in one round trip and reads in none, wherever its writer runs.
+//! A steady writer commits in one round trip: anywhere on a local volume, and otherwise beside a voter.
 
 use std::time::Duration;
 
@@ -87,6 +87,57 @@ impl Writer {
     }
 }
 
+/// The round trips of a commit by a writer that has run for so long, and the remote reads between the commits.
+async fn measure(writer: &Writer, seconds: u64) -> (f64, u32) {
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(seconds) {
+        writer.commit().await;
+        sleep(Duration::from_millis(500)).await;
+    }
+    // The leader confirms its leadership for the first read under a lease.
+    writer.read(4096).await;
+    let (mut commits, mut remote_reads) = (Duration::ZERO, 0);
+    for sample in 1..=SAMPLES {
+        commits += writer.commit().await;
+        remote_reads += u32::from(writer.read(u64::from(sample) << 15).await >= ROUND_TRIP);
+    }
+    (commits.div_duration_f64(ROUND_TRIP * SAMPLES), remote_reads)
+}
+
+#[test]
+fn a_shared_region_is_led_by_each_steady_writer_in_turn() {
+    each(seeds(1..2), async |seed| {
+        let mut cluster = Cluster::bootstrap(seed).await;
+        for _ in 2..=3 {
+            cluster.join().await;
+        }
+        cluster.until_ok(3).await;
+        policy::create(
+            &access(&cluster),
+            "db",
+            &VolumeOptions::default(),
+            &[],
+            None,
+        )
+        .await
+        .expect("it is created");
+        let first = cluster.mount_volume(1, "db").await;
+        first.write(first.root, "table", &PAGE.repeat(256)).await;
+        unmount(first).await;
+        for (host, seconds) in [("m2.db", 60), ("m3.db", 90)] {
+            let writer = Writer::start(&cluster, host).await;
+            cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
+            let ((before, _), (after, _)) =
+                (measure(&writer, 0).await, measure(&writer, seconds).await);
+            assert!(
+                before >= 2.0 && (1.0..1.3).contains(&after),
+                "{host}: {before:.2} round trips, and then {after:.2}"
+            );
+            unmount(writer.mount).await;
+        }
+    });
+}
+
 #[test]
 fn an_exclusive_volume_follows_its_writer_to_each_host() {
     each(seeds(1..2), async |seed| {
@@ -108,19 +159,7 @@ fn an_exclusive_volume_follows_its_writer_to_each_host() {
             sleep(Duration::from_secs(5)).await;
             let writer = Writer::start(&cluster, host).await;
             cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
-            let began = Instant::now();
-            while began.elapsed() < Duration::from_secs(60) {
-                writer.commit().await;
-                sleep(Duration::from_millis(500)).await;
-            }
-            // The leader confirms its leadership for the first read under a lease.
-            writer.read(4096).await;
-            let (mut commits, mut remote_reads) = (Duration::ZERO, 0);
-            for sample in 1..=SAMPLES {
-                commits += writer.commit().await;
-                remote_reads += u32::from(writer.read(u64::from(sample) << 15).await >= ROUND_TRIP);
-            }
-            let trips = commits.div_duration_f64(ROUND_TRIP * SAMPLES);
+            let (trips, remote_reads) = measure(&writer, 60).await;
             assert!(
                 (1.0..1.3).contains(&trips) && remote_reads == 0,
                 "{host}: {trips:.2} round trips, {remote_reads} remote reads"

@@ -2,7 +2,7 @@
 //!
 //! Leaders leave suspect replicas, draining nodes, and the outliers of the failure detector. For balance, a region's leadership moves to a voter
 //! whose node leads at least two regions fewer. Until the first split the regions keep one leader node, which is faster.
-//! The regions of a local volume are led on its writer's machine instead.
+//! A region with a steady writer is led on that machine instead.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -145,7 +145,7 @@ impl Plan<'_, '_> {
             let targets = self.transfer_targets(info).filter(is_fit);
             let rank = |target: &&ReplicaSurvey<'_>| {
                 let (to, drawbacks) = (target.site, self.drawbacks(info, target));
-                let is_away = !survey.is_home(info, to);
+                let is_away = !survey.is_beside_writer(info, to);
                 (
                     drawbacks,
                     fitness(to),
@@ -183,9 +183,11 @@ impl Plan<'_, '_> {
             {
                 let cause = if uplinks.should_leave(leader.node, fastest) {
                     Cause::LeaderSlowUplink
-                } else if survey.is_home(info, from) && !survey.is_home(info, to) {
+                } else if survey.is_beside_writer(info, from) && !survey.is_beside_writer(info, to)
+                {
                     continue;
-                } else if survey.is_home(info, to) && !survey.is_home(info, from) {
+                } else if survey.is_beside_writer(info, to) && !survey.is_beside_writer(info, from)
+                {
                     Cause::Locality
                 } else if spreads
                     && (!is_young || info.goal.pool.is_some())

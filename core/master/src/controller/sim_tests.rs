@@ -11,6 +11,7 @@
 )]
 
 mod admin;
+mod commit_sources;
 mod copy_only;
 mod domains;
 mod elastic;

@@ -515,6 +515,18 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Whether a region's steady writer is on this node's machine, so that the node should lead it.
+    pub(super) fn is_beside_writer(&self, info: &GroupSurvey<'_>, site: usize) -> bool {
+        let controller = self.controller;
+        match info.goal.pool.map(|pool| controller.locality.home(pool)) {
+            Some(Home::Machine(_) | Home::Unknown) => self.is_home(info, site),
+            Some(Home::Anywhere) | None => controller
+                .commit_sources
+                .steady(info.id)
+                .is_some_and(|id| controller.boot_ids.get(&self.nodes[site].id) == Some(&id)),
+        }
+    }
+
     /// A node's index in [`Self::nodes`].
     pub(super) fn site(&self, node: NodeId) -> Option<usize> {
         self.nodes.binary_search_by_key(&node, |info| info.id).ok()

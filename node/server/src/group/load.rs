@@ -6,9 +6,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use polyfs_region::split_points::PlaceLoads;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::Place;
-use polyfs_schema::request::{DataOp, MetaQuery, RequestBody};
+use polyfs_schema::request::{DataOp, MetaQuery, Request, RequestBody};
 use polyfs_schema::time::Instant;
+
+use crate::write_counts::WriteCounts;
 
 /// Requests are counted over this time, so that a burst causes no split.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -59,8 +63,21 @@ impl Load {
     }
 }
 
+/// Counts a request with a payload of `bytes`, if it writes.
+pub(super) fn count_write(counts: &WriteCounts, group: GroupId, request: &Request, bytes: usize) {
+    let (body, session) = (request.body.plain(), request.header.session);
+    if bytes > 0
+        && let Some(volume) = place_of(body).and_then(|it| it.pool())
+    {
+        counts.count(volume, session);
+    }
+    if (1..=SHORT_BYTES_MAX).contains(&bytes) || matches!(body, RequestBody::MetaOp(_)) {
+        counts.count_commit(group, session);
+    }
+}
+
 /// The place of a request, for the common kinds.
-pub(super) fn place_of(body: &RequestBody) -> Option<Place> {
+fn place_of(body: &RequestBody) -> Option<Place> {
     match body {
         RequestBody::MetaOp(op) => Some(op.first_place()),
         RequestBody::MetaQuery(MetaQuery::GetAttr { ino } | MetaQuery::Open { ino, .. }) => {

@@ -314,6 +314,7 @@ impl<R: Runtime> Master<R> {
                 VolumeRequest::Report(_)
                     | VolumeRequest::ReportSpace(_)
                     | VolumeRequest::ReportWrites(_)
+                    | VolumeRequest::ReportCommits(_)
                     | VolumeRequest::Stats { .. }
             ) | Request::Snapshot(SnapshotRequest::Ack { .. })
                 | Request::Host(HostRequest::List)

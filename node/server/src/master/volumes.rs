@@ -195,6 +195,10 @@ async fn execute<R: Runtime>(
             term_state.controller.count_writes(&counts);
             VolumeReply::WritesCounted
         }),
+        VolumeRequest::ReportCommits(counts) => master.with_term(|term_state, now| {
+            term_state.controller.count_commits(now.mono, &counts);
+            VolumeReply::WritesCounted
+        }),
         VolumeRequest::Space => super::space::status(master),
         VolumeRequest::SnapshotSpace(volume) => super::space::of_snapshots(master, volume),
         VolumeRequest::Stats { session } => stats(master, session),

@@ -1,0 +1,79 @@
+//! Finds the machine that sends most of a region's commits. A leader on that machine saves each of them a round trip.
+//!
+//! Nothing here is replicated. Local volumes follow [their own rule](super::locality).
+
+use core::time::Duration;
+
+use polyfs_collections::SortedMap;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+use polyfs_schema::writer::CommitCount;
+
+use crate::state::TABLE_MAX;
+
+/// A window with fewer commits is skipped.
+const COMMITS_MIN: u64 = 8;
+/// A source is steady after this many windows. Each change doubles that, up to [`DOUBLINGS_MAX`] times.
+const STEADY_WINDOWS: u32 = 3;
+const DOUBLINGS_MAX: u32 = 4;
+/// A region is forgotten after this long without commits, and is then balanced like any other.
+const MEMORY: Duration = Duration::from_secs(600);
+
+/// The sources of one region, as boot IDs. `None` stands for several machines.
+#[derive(Default)]
+struct History {
+    steady: Option<u128>,
+    /// The main source of the last `windows` windows.
+    candidate: Option<u128>,
+    windows: u32,
+    changes: u32,
+    reported: Instant,
+}
+
+impl History {
+    fn add(&mut self, now: Instant, source: Option<u128>) {
+        if source != self.candidate {
+            (self.candidate, self.windows) = (source, 0);
+        }
+        (self.windows, self.reported) = (self.windows.saturating_add(1), now);
+        if source != self.steady && self.windows >= STEADY_WINDOWS << self.changes {
+            self.steady = source;
+            if !planted!("leader_chases_writers") {
+                self.changes = (self.changes + 1).min(DOUBLINGS_MAX);
+            }
+        }
+    }
+}
+
+/// The sources of the regions with recent commits.
+pub(super) struct CommitSources(SortedMap<GroupId, History>);
+
+impl CommitSources {
+    pub(super) const NONE: Self = Self(SortedMap::new());
+
+    /// Records one window of a node's regions. The counts of each region are adjacent.
+    pub(super) fn record(&mut self, now: Instant, counts: &[CommitCount]) {
+        for counts in counts.chunk_by(|a, b| a.group == b.group) {
+            let mut machines = SortedMap::<_, u64>::new();
+            for count in counts {
+                *machines.entry(count.machine).or_default() += u64::from(count.requests);
+            }
+            let (group, total) = (counts[0].group, machines.values().sum::<u64>());
+            if total >= COMMITS_MIN && (self.0.len() < TABLE_MAX || self.0.contains_key(&group)) {
+                let main = machines.iter().find(|(_, it)| **it >= total - total / 4);
+                let source = main.and_then(|(machine, _)| *machine);
+                self.0.entry(group).or_default().add(now, source);
+            }
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.0.retain(|_, it| now.since(it.reported) < MEMORY);
+    }
+
+    /// The boot ID of the machine that has steadily sent three quarters of a region's commits.
+    pub(super) fn steady(&self, group: GroupId) -> Option<u128> {
+        self.0.get(&group)?.steady
+    }
+}
