@@ -26,10 +26,12 @@ PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {
 METRICS_CACHE_SECONDS = 1.2
 
 
-def create_filesystem(name: str, home: Path, binary: Path) -> Filesystem:
+def create_filesystem(name: str, round_number: int, home: Path, binary: Path) -> Filesystem:
+    """Each round has its own directories, so that it finds no sockets or PID files of an earlier one."""
+    label = f"{name}-{round_number}"
     if name in PEERS:
-        return PEERS[name](name, home, NETWORK)
-    return PolyFs(name, home, binary, NETWORK, has_secret=True, has_metrics=True)
+        return PEERS[name](label, home, NETWORK)
+    return PolyFs(label, home, binary, NETWORK, has_secret=True, has_metrics=True)
 
 
 def leaders(polyfs: PolyFs) -> dict[int, int]:

@@ -1,9 +1,11 @@
 """Runs databases and copies on three emulated hosts, with network and sync delays.
 
-The filesystems run one after another on the same links. It fails if a row cannot be measured, not if it is slow.
+In each round, the filesystems run one after another on the same links, each as a new cluster. It fails if a row cannot be
+measured, not if it is slow.
 """
 
 import argparse
+import itertools
 import time
 from collections.abc import Iterator
 from dataclasses import asdict, replace
@@ -13,11 +15,11 @@ from ..commands import Failure, progress
 from ..options import setting, some_of
 from ..results import save
 from ..watchdog import time_limit
-from .cluster import PEERS, Cluster, create_filesystem
+from .cluster import PEERS, Cluster, Figures, create_filesystem
 from .hosts import Hosts
 from .profile import PARAMETERS, PROFILES
 from .rows import ROWS
-from .table import Cell, Table
+from .table import Cell, Table, rounded
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -32,20 +34,19 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def measure_row(cluster: Cluster, row: str) -> Cell:
-    cell, filesystem = Cell(), cluster.filesystem
+def measure_row(cluster: Cluster, row: str) -> Figures | Failure:
+    filesystem = cluster.filesystem
     try:
-        for _ in range(cluster.profile.rounds):
-            with time_limit(row, cluster.profile.timeout_s, filesystem.kill_clients):
-                cluster.hosts.settle()
-                cell.rounds.append(ROWS[row].measure(cluster))
-                filesystem.check()
+        with time_limit(row, cluster.profile.timeout_s, filesystem.kill_clients):
+            cluster.hosts.settle()
+            figures = ROWS[row].measure(cluster)
+            filesystem.check()
     except Failure as error:
-        cell.failure = str(error)
-    return cell
+        return error
+    return figures
 
 
-def measure_rows(cluster: Cluster, rows: list[str]) -> Iterator[tuple[str, Cell]]:
+def measure_rows(cluster: Cluster, rows: list[str]) -> Iterator[tuple[str, Figures | Failure]]:
     """If the cluster does not start, or does not recover from a failed row, its remaining rows fail."""
     filesystem, remaining = cluster.filesystem, list(rows)
     try:
@@ -53,32 +54,40 @@ def measure_rows(cluster: Cluster, rows: list[str]) -> Iterator[tuple[str, Cell]
             cluster.start()
         while remaining:
             row = remaining.pop(0)
-            cell = measure_row(cluster, row)
-            yield row, cell
-            if cell.failure and remaining:
+            outcome = measure_row(cluster, row)
+            yield row, outcome
+            if isinstance(outcome, Failure) and remaining:
                 with time_limit("the restart", cluster.profile.timeout_s, filesystem.kill_clients):
                     cluster.recover()
     except Failure as error:
-        yield from ((row, Cell(failure=str(error))) for row in remaining)
+        yield from ((row, error) for row in remaining)
     filesystem.stop()
 
 
 def measure(table: Table, options: argparse.Namespace) -> None:
     names = options.peers if options.no_polyfs else ["polyfs", *options.peers]
     rows = [row for row in ROWS if row in options.rows]
-    if not names or not rows:
+    # By filesystem and row. Each replaces the table's cell at its first outcome.
+    cells = {name: {row: Cell() for row in rows} for name in names}
+    if not any(cells.values()):
         raise Failure("the options leave nothing to measure")
     home = sandbox.enter(options.disk, [name.removesuffix("-db") for name in names] + [ROWS[row].needs for row in rows])
     hosts, scratch, began = Hosts(home / "mnt"), home / "scratch", time.monotonic()
     scratch.mkdir()
-    for name in names:
-        progress(f"{time.monotonic() - began:.0f} s: starting {name}")
-        cluster = Cluster(create_filesystem(name, home, options.binary), hosts, table.profile, scratch)
-        for row, cell in measure_rows(cluster, rows):
-            table.cells.setdefault(row, {})[name] = cell
+    for number, name in itertools.product(range(1, table.profile.rounds + 1), names):
+        if not (remaining := [row for row, cell in cells[name].items() if not cell.failure]):
+            continue
+        progress(f"{time.monotonic() - began:.0f} s: starting {name} for round {number}")
+        cluster = Cluster(create_filesystem(name, number, home, options.binary), hosts, table.profile, scratch)
+        for row, outcome in measure_rows(cluster, remaining):
+            cell = table.cells.setdefault(row, {})[name] = cells[name][row]
+            if isinstance(outcome, Failure):
+                text = cell.failure = str(outcome)
+            else:
+                cell.rounds.append(outcome)
+                text = ", ".join(f"{figure} {rounded(value)}" for figure, value in outcome.items())
             save(asdict(table), options.out)
-            outcome = cell.failure or ", ".join(f"{figure} {cell.text(figure, None)}" for figure in cell.rounds[0])
-            progress(f"{time.monotonic() - began:.0f} s: {row} on {name}: {outcome}")
+            progress(f"{time.monotonic() - began:.0f} s: {row} on {name}: {text}")
 
 
 def main(options: argparse.Namespace) -> bool:

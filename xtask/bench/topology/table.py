@@ -38,15 +38,20 @@ class Cell:
     rounds: list[Figures] = field(default_factory=list)
     failure: str | None = None
 
+    def values(self, figure: str) -> list[float]:
+        return [it[figure] for it in self.rounds if figure in it]
+
     def median(self, figure: str) -> float | None:
-        values = [it[figure] for it in self.rounds if figure in it]
+        values = self.values(figure)
         return statistics.median(values) if values and not self.failure else None
 
     def text(self, figure: str, best: float | None) -> str:
         if (value := self.median(figure)) is None:
             return "failed" if self.failure else ""
-        text = rounded(value)
-        return f"**{text}**" if best is not None and text == rounded(best) else text
+        text, values = rounded(value), self.values(figure)
+        if best is not None and text == rounded(best):
+            text = f"**{text}**"
+        return f"{text} ({rounded(min(values))} to {rounded(max(values))})" if len(values) > 1 else text
 
 
 @dataclass
@@ -84,9 +89,10 @@ class Table:
         names = [name for name in HEADINGS if any(name in it for it in self.cells.values())]
         lines = [["row", "work", "figure", *(HEADINGS[it] for it in names)], ["---"] * 3 + ["---:"] * len(names)]
         lines += [line for row in ROWS if row in self.cells for line in self.lines(row, names)]
+        rounds = f"Figures are the median of {profile.rounds} rounds, with their range.\n" if profile.rounds > 1 else ""
         return (
             f"Run of {self.started}; {machine['cpus']} CPUs, {machine['mem_gb']} GiB, Linux {machine['kernel']}. "
             f"Round trips take {profile.round_trip_ms} ms and syncs {profile.sync_ms} ms.\n"
             f"Links carry {profile.fast_mbit:,} Mbit/s, and {profile.slow_mbit:,} Mbit/s in the rows with a copy, "
-            "PostgreSQL or MariaDB.\n\n"
+            f"PostgreSQL or MariaDB.\n{rounds}\n"
         ) + "\n".join(f"| {' | '.join(line)} |" for line in lines)
