@@ -14,7 +14,8 @@ WAYPOINT_PORT, NODE_PORT, HTTP_PORT = 7790, 7791, 7780
 class PolyFs(Filesystem):
     """`network` is the first three bytes of its addresses.
 
-    With `is_bridged`, each node has its own network namespace, so every connection uses TCP.
+    With `is_bridged`, each node has its own network namespace, so every connection uses TCP. `database` names a volume
+    that is created with `--for database`, and that the main mount uses.
     """
 
     def __init__(
@@ -28,9 +29,11 @@ class PolyFs(Filesystem):
         has_secret: bool = False,
         is_bridged: bool = False,
         has_metrics: bool = False,
+        database: str | None = None,
     ) -> None:
         super().__init__(name, home)
         self.binary, self.metadata, self.has_metrics = binary, metadata, has_metrics
+        self.database = database
         self.hosts = {f"node{number}": f"{network}.{number}" for number in (1, 2, 3)}
         self.gateway = f"{network}.254"
         self.waypoint = f"{self.gateway}:{WAYPOINT_PORT}"
@@ -90,9 +93,12 @@ class PolyFs(Filesystem):
         wait_until(f"{self.name} to be healthy", self.is_healthy, pause=1)
         if self.metadata != "durable":
             self.set_metadata(self.metadata)
+        if self.database:
+            run(*self.command("volume", "create", self.database, "--for", "database"))
 
     def mount_command(self, point: Path) -> list[Word]:
-        return self.command("mount", point, "--wait", "60s")
+        volume = ["--volume", self.database] if self.database and point == self.point else []
+        return self.command("mount", point, "--wait", "60s", *volume)
 
     def faults(self) -> list[Fault]:
         master = (self.master(),)

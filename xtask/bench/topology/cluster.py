@@ -14,16 +14,22 @@ from ..filesystems.base import Filesystem
 from ..filesystems.cephfs import CephFs
 from ..filesystems.glusterfs import GlusterFs
 from ..filesystems.polyfs import HTTP_PORT, PolyFs
+from .files import commit, fill, opened
 from .hosts import NETWORK, NUMBERS, Hosts, enter, enter_server, number_of
 from .profile import Profile
 
 Figures = dict[str, float]
+DATABASE_COLUMN = "polyfs-database"
+POLYFS_COLUMNS = ("polyfs", DATABASE_COLUMN)
 PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {
     "glusterfs": GlusterFs,
     "glusterfs-db": partial(GlusterFs, group="db-workload"),
     "cephfs": CephFs,
 }
 METRICS_CACHE_SECONDS = 1.2
+# A local volume's leaders follow a host that has written in three periods of 10 s.
+STEADY_WRITER_SECONDS = 32
+FOLLOW_LIMIT_SECONDS = 60
 
 
 def create_filesystem(name: str, round_number: int, home: Path, binary: Path) -> Filesystem:
@@ -31,12 +37,20 @@ def create_filesystem(name: str, round_number: int, home: Path, binary: Path) ->
     label = f"{name}-{round_number}"
     if name in PEERS:
         return PEERS[name](label, home, NETWORK)
-    return PolyFs(label, home, binary, NETWORK, has_secret=True, has_metrics=True)
+    database = "database" if name == DATABASE_COLUMN else None
+    return PolyFs(label, home, binary, NETWORK, has_secret=True, has_metrics=True, database=database)
 
 
 def leaders(polyfs: PolyFs) -> dict[int, int]:
     """How many regions each host leads."""
     return {number_of(node["address"]): node["leaders"] for node in polyfs.status()["nodes"]}
+
+
+def database_leaders(polyfs: PolyFs) -> set[int]:
+    """The hosts that lead the data regions of the database volume."""
+    status = polyfs.status()
+    volume = next(it for it in status["volumes"] if it["name"] == polyfs.database)
+    return {number_of(node["address"]) for node in status["nodes"] if node["id"] in volume["placement"]["leaders"]}
 
 
 def next_host(number: int) -> int:
@@ -67,6 +81,27 @@ class Cluster:
             self.host = next_host(number_of(filesystem.hosts[filesystem.active_mds()]))
         filesystem.enter["mount"] = enter(self.host)
         filesystem.mount(filesystem.point)
+        # Leaders that start on this host by chance would not stay there.
+        self.attract_leaders(STEADY_WRITER_SECONDS)
+
+    def attract_leaders(self, at_least_seconds: float = 0) -> None:
+        """Writes to a database volume until the mount's host leads all its data. Other filesystems need nothing."""
+        polyfs, earliest = self.filesystem, time.monotonic() + at_least_seconds
+        if not isinstance(polyfs, PolyFs) or not polyfs.database:
+            return
+        path = polyfs.point / "steady-writer"
+
+        def has_followed() -> bool:
+            if time.monotonic() >= earliest and database_leaders(polyfs) == {self.host}:
+                return True
+            # A small file would be stored with the metadata, whose writes do not count.
+            if not path.exists():
+                fill(path, 1)
+            with opened(path) as file:
+                commit(file, [0])
+            return False
+
+        wait_until(f"the volume's leaders to move to host {self.host}", has_followed, at_least_seconds + FOLLOW_LIMIT_SECONDS)
 
     def recover(self) -> None:
         """A failed row may have damaged its inputs."""
@@ -83,6 +118,7 @@ class Cluster:
         if name not in self.inputs:
             self.inputs[name] = self.new_directory() / name
             create(self.inputs[name])
+            self.attract_leaders()
             self.hosts.settle()
         return self.inputs[name]
 

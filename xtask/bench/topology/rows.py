@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from . import copies, operations
-from .cluster import Cluster, Figures
+from .cluster import DATABASE_COLUMN, Cluster, Figures
 from .databases import MARIADB, POSTGRES
 from .files import KIB
 
@@ -16,6 +16,11 @@ class Row:
     measure: Callable[[Cluster], Figures]
     # A key of `packages.DEBIAN`.
     needs: str = ""
+    # Whether it mounts one volume on two hosts, which an exclusive volume does not allow.
+    is_shared: bool = False
+
+    def runs_on(self, name: str) -> bool:
+        return not (self.is_shared and name == DATABASE_COLUMN)
 
 
 ROWS = {
@@ -28,7 +33,7 @@ ROWS = {
     "sqlite-wal": Row("SQLite insert, WAL", partial(operations.sqlite, mode="wal")),
     "sqlite-journal": Row("SQLite insert, rollback journal", partial(operations.sqlite, mode="delete")),
     "create": Row("new 4 KiB file, no fsync", operations.create),
-    "web": Row("PHP-like request on two mounts", operations.web_requests),
+    "web": Row("PHP-like request on two mounts", operations.web_requests, is_shared=True),
     "copy": Row("bulk copy", copies.alone),
     "commit-copy": Row("`commit` beside a copy", copies.commit_beside_copy),
     "commit-tenant": Row("`commit` beside another host's copy", copies.commit_beside_tenant),

@@ -15,7 +15,7 @@ from ..commands import Failure, progress
 from ..options import setting, some_of
 from ..results import save
 from ..watchdog import time_limit
-from .cluster import PEERS, Cluster, Figures, create_filesystem
+from .cluster import PEERS, POLYFS_COLUMNS, Cluster, Figures, create_filesystem
 from .hosts import Hosts
 from .profile import PARAMETERS, PROFILES
 from .rows import ROWS
@@ -26,7 +26,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     page.add_options(parser)
     parser.add_argument("--rows", type=some_of(ROWS), default=list(ROWS), help=", ".join(ROWS))
     parser.add_argument("--peers", type=some_of(PEERS), default=list(PEERS), help=", ".join(PEERS))
-    parser.add_argument("--no-polyfs", action="store_true", help="measure only the peers")
+    columns = parser.add_mutually_exclusive_group()
+    columns.add_argument("--polyfs", type=some_of(POLYFS_COLUMNS), default=list(POLYFS_COLUMNS), help=", ".join(POLYFS_COLUMNS))
+    columns.add_argument("--no-polyfs", action="store_true", help="measure only the peers")
     for name in PROFILES:
         parser.add_argument(f"--{name}", dest="profile", action="store_const", const=name, help=f"use the {name} profile")
     parser.add_argument(
@@ -38,6 +40,7 @@ def measure_row(cluster: Cluster, row: str) -> Figures | Failure:
     filesystem = cluster.filesystem
     try:
         with time_limit(row, cluster.profile.timeout_s, filesystem.kill_clients):
+            cluster.attract_leaders()
             cluster.hosts.settle()
             figures = ROWS[row].measure(cluster)
             filesystem.check()
@@ -65,10 +68,10 @@ def measure_rows(cluster: Cluster, rows: list[str]) -> Iterator[tuple[str, Figur
 
 
 def measure(table: Table, options: argparse.Namespace) -> None:
-    names = options.peers if options.no_polyfs else ["polyfs", *options.peers]
+    names = options.peers if options.no_polyfs else [*options.polyfs, *options.peers]
     rows = [row for row in ROWS if row in options.rows]
     # By filesystem and row. Each replaces the table's cell at its first outcome.
-    cells = {name: {row: Cell() for row in rows} for name in names}
+    cells = {name: {row: Cell() for row in rows if ROWS[row].runs_on(name)} for name in names}
     if not any(cells.values()):
         raise Failure("the options leave nothing to measure")
     home = sandbox.enter(options.disk, [name.removesuffix("-db") for name in names] + [ROWS[row].needs for row in rows])

@@ -13,7 +13,13 @@ from .cluster import Figures
 from .profile import Profile
 from .rows import ROWS
 
-HEADINGS = {"polyfs": "PolyFS", "glusterfs": "GlusterFS", "glusterfs-db": "GlusterFS tuned", "cephfs": "CephFS"}
+HEADINGS = {
+    "polyfs": "PolyFS",
+    "polyfs-database": "PolyFS database",
+    "glusterfs": "GlusterFS",
+    "glusterfs-db": "GlusterFS tuned",
+    "cephfs": "CephFS",
+}
 UNITS = {
     "tps": "transactions/s",
     "ms": "ms",
