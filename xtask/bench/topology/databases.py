@@ -16,6 +16,7 @@ from typing import Self
 
 from ..commands import Failure, Word, run, wait_until
 from ..workloads.postgres import Postgres
+from .account import Account
 from .cluster import Cluster, Figures
 from .copies import copy
 from .profile import Profile
@@ -137,6 +138,22 @@ def load_mariadb(data: Path, runtime: Path, profile: Profile) -> Iterator[Counte
         yield lambda: session.count("show global status like 'Com_commit';", clients)
 
 
+def measure_with_account(cluster: Cluster, transactions: Counter) -> Figures:
+    """Requests are counted over a longer window, because fetching the metrics takes time, traffic and CPU."""
+    requests_before, first = cluster.remote_requests(), transactions()
+    account = Account(cluster)
+    before, began = transactions(), time.monotonic()
+    time.sleep(cluster.profile.load_s)
+    count, seconds = transactions() - before, time.monotonic() - began
+    if not count:
+        return {"tps": 0}
+    figures = {"tps": count / seconds} | account.per(count)
+    requests_after, last = cluster.remote_requests(), transactions()
+    if requests_before is not None and requests_after is not None:
+        figures["requests_each"] = (requests_after - requests_before) / (last - first)
+    return figures
+
+
 @dataclass(frozen=True)
 class Database:
     """Both functions take the data directory, and a local one for sockets and logs."""
@@ -158,7 +175,7 @@ class Database:
             partial.rename(template)
         run("cp", "--recursive", "--preserve=mode,ownership", "--sparse=never", template, data)
 
-    def measure(self, cluster: Cluster, *, has_copy: bool) -> Figures:
+    def measure(self, cluster: Cluster, *, has_copy: bool, has_account: bool = False) -> Figures:
         data, profile = cluster.input(self.name, lambda path: self.install(cluster, path)), cluster.profile
         cluster.filesystem.remount()
         directory, figures = cluster.new_directory(), {}
@@ -167,6 +184,8 @@ class Database:
             wait_until("the first transactions", lambda: transactions() > first + CLIENTS, 30, pause=0.1)
             with cluster.slow_links():
                 time.sleep(profile.warm_up_s)
+                if has_account:
+                    return measure_with_account(cluster, transactions)
                 before, began = transactions(), time.monotonic()
                 if has_copy:
                     figures = copy(directory, profile.copy_s).figures()

@@ -37,7 +37,7 @@ ROWS = {
     "copy": Row("bulk copy", copies.alone),
     "commit-copy": Row("`commit` beside a copy", copies.commit_beside_copy),
     "commit-tenant": Row("`commit` beside another host's copy", copies.commit_beside_tenant),
-    "pgbench": Row("PostgreSQL", partial(POSTGRES.measure, has_copy=False), POSTGRES.name),
+    "pgbench": Row("PostgreSQL", partial(POSTGRES.measure, has_copy=False, has_account=True), POSTGRES.name),
     "pgbench-copy": Row("PostgreSQL beside a copy", partial(POSTGRES.measure, has_copy=True), POSTGRES.name),
     "mariadb": Row("MariaDB", partial(MARIADB.measure, has_copy=False), MARIADB.name),
     "mariadb-copy": Row("MariaDB beside a copy", partial(MARIADB.measure, has_copy=True), MARIADB.name),

@@ -88,7 +88,7 @@ def measure(table: Table, options: argparse.Namespace) -> None:
                 text = cell.failure = str(outcome)
             else:
                 cell.rounds.append(outcome)
-                text = ", ".join(f"{figure} {rounded(value)}" for figure, value in outcome.items())
+                text = ", ".join(f"{figure} {rounded(figure, value)}" for figure, value in outcome.items())
             save(asdict(table), options.out)
             progress(f"{time.monotonic() - began:.0f} s: {row} on {name}: {text}")
 

@@ -20,6 +20,18 @@ HEADINGS = {
     "glusterfs-db": "GlusterFS tuned",
     "cephfs": "CephFS",
 }
+# The cost of one transaction.
+ACCOUNT_UNITS = {
+    "requests_each": "remote requests each",
+    "server_syncs": "server syncs each",
+    "sent_own": "kB each from the mount's host",
+    "sent_second": "kB each from the busier other host",
+    "sent_third": "kB each from the third host",
+    "cpu_programs": "CPU ms each: database and clients",
+    "cpu_mount": "CPU ms each: mount",
+    "cpu_servers": "CPU ms each: servers",
+    "cpu_links": "CPU ms each: link emulator",
+}
 UNITS = {
     "tps": "transactions/s",
     "ms": "ms",
@@ -29,12 +41,13 @@ UNITS = {
     "requests": "remote requests",
     "copy": "MB/s of the copy",
     "copies": "copies on the busiest link",
-}
+} | ACCOUNT_UNITS
 HIGHER_IS_BETTER = ("tps", "copy")
 
 
-def rounded(value: float) -> str:
-    return f"{value:,.{0 if value >= 100 else 1}f}"
+def rounded(figure: str, value: float) -> str:
+    digits = 2 if figure in ACCOUNT_UNITS and value < 10 else 1
+    return f"{value:,.{0 if value >= 100 else digits}f}"
 
 
 @dataclass
@@ -54,10 +67,10 @@ class Cell:
     def text(self, figure: str, best: float | None) -> str:
         if (value := self.median(figure)) is None:
             return "failed" if self.failure else ""
-        text, values = rounded(value), self.values(figure)
-        if best is not None and text == rounded(best):
+        text, values = rounded(figure, value), self.values(figure)
+        if best is not None and text == rounded(figure, best):
             text = f"**{text}**"
-        return f"{text} ({rounded(min(values))} to {rounded(max(values))})" if len(values) > 1 else text
+        return f"{text} ({rounded(figure, min(values))} to {rounded(figure, max(values))})" if len(values) > 1 else text
 
 
 @dataclass
