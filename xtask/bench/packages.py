@@ -17,6 +17,7 @@ DEBIAN = {
     "dbench": ["dbench"],
     "postgresql": ["postgresql"],
     "mariadb": ["mariadb-server", "sysbench"],
+    "dokuwiki": ["dokuwiki", "php-cli"],
     "perf": ["linux-perf"],
     "ext4": ["e2fsprogs"],
     "btrfs": ["btrfs-progs"],
@@ -31,6 +32,12 @@ LIMIT_SECONDS = 1800
 def tree(name: str) -> Path:
     """The unpacked files of these packages, and of their dependencies, that the machine lacks."""
     return CACHE / "bench" / name
+
+
+def file(name: str, path: str) -> Path:
+    """A file outside /usr, whether its package is unpacked or installed."""
+    unpacked = tree(name) / path
+    return unpacked if unpacked.exists() else Path("/", path)
 
 
 def fetch(name: str) -> None:
@@ -51,7 +58,8 @@ def fetch(name: str) -> None:
         except Failure:
             run("apt-get", "update", timeout=LIMIT_SECONDS)
             run(*download, timeout=LIMIT_SECONDS)
-        for package in archives.glob("*.deb"):
+        # dokuwiki has links where its PHP libraries have directories. tar can replace only a link by a directory.
+        for package in sorted(archives.glob("*.deb")):
             run("dpkg-deb", "--extract", package, unpacked, timeout=LIMIT_SECONDS)
         # On the machine these are links into /usr.
         for top in ("bin", "sbin", "lib"):

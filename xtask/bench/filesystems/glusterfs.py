@@ -9,12 +9,6 @@ from ..commands import Word, run, wait_until
 from .base import Fault, Filesystem
 
 
-def packaged(path: str) -> Path:
-    """A file outside /usr, whether its package is unpacked or installed."""
-    unpacked = packages.tree("glusterfs") / path
-    return unpacked if unpacked.exists() else Path("/", path)
-
-
 class GlusterFs(Filesystem):
     """`group` names a set of volume options that GlusterFS ships."""
 
@@ -39,7 +33,7 @@ class GlusterFs(Filesystem):
             "cluster-test-mode": logs,
         }
         options = [f"--xlator-option=management.{name}={value}" for name, value in settings.items()]
-        options.append(f"--volfile={packaged('etc/glusterfs/glusterd.vol')}")
+        options.append(f"--volfile={packages.file('glusterfs', 'etc/glusterfs/glusterd.vol')}")
         self.serve(server, "glusterd", "--no-daemon", f"--log-file={logs}/glusterd.log", *options)
 
     def start_servers(self) -> None:
@@ -57,7 +51,7 @@ class GlusterFs(Filesystem):
             bricks = [f"{host}:{self.data}/{server}/brick" for server, host in self.hosts.items()]
             self.gluster("volume", "create", "vol", "replica", 3, *bricks, "force")
             if self.group:
-                settings = packaged(f"var/lib/glusterd/groups/{self.group}").read_text()
+                settings = packages.file("glusterfs", f"var/lib/glusterd/groups/{self.group}").read_text()
                 self.gluster("volume", "set", "vol", *settings.replace("=", " ").split())
         self.gluster("volume", "start", "vol", "force")
         wait_until("the bricks", lambda: self.gluster("volume", "status", "vol", "detail", "--xml").count("<status>1<") == 3)

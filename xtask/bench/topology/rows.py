@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from . import copies, operations
+from . import copies, operations, wiki
 from .cluster import DATABASE_COLUMN, Cluster, Figures
 from .databases import MARIADB, POSTGRES
 from .files import KIB
@@ -34,6 +34,7 @@ ROWS = {
     "sqlite-journal": Row("SQLite insert, rollback journal", partial(operations.sqlite, mode="delete")),
     "create": Row("new 4 KiB file, no fsync", operations.create),
     "web": Row("PHP-like request on two mounts", operations.web_requests, is_shared=True),
+    "dokuwiki": Row("DokuWiki request on two hosts", wiki.requests, wiki.PACKAGE, is_shared=True),
     "copy": Row("bulk copy", copies.alone),
     "commit-copy": Row("`commit` beside a copy", copies.commit_beside_copy),
     "commit-tenant": Row("`commit` beside another host's copy", copies.commit_beside_tenant),

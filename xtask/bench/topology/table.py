@@ -39,6 +39,7 @@ UNITS = {
     "syncs": "serial syncs",
     "remote": "% over the network",
     "requests": "remote requests",
+    "stale": "% stale views after an edit",
     "copy": "MB/s of the copy",
     "copies": "copies on the busiest link",
 } | ACCOUNT_UNITS
