@@ -121,6 +121,8 @@ pub const FRAME_PAYLOAD_BYTES_MAX: usize = 8 << 20;
 pub const BULK_BYTES_MIN: usize = 16 << 10;
 /// A read or write up to this size is short: it may belong to a commit, and overtakes longer ones.
 pub const SHORT_BYTES_MAX: usize = 256 << 10;
+/// After a short write, bulk data yields to further ones for this long.
+pub const COMMITS_EXPECTED_FOR: Duration = Duration::from_secs(2);
 /// Bytes of bulk data, and of control frames, that may wait to be sent on one connection.
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A connection is closed when a response is outstanding and the peer has sent nothing for this long.

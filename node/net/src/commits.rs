@@ -1,8 +1,8 @@
 //! Recognises small writes, for which an application is probably waiting. Bulk data yields while they occur.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
+use polyfs_schema::limits::COMMITS_EXPECTED_FOR;
 use polyfs_schema::request::RequestBody;
 use polyfs_schema::time::Instant;
 
@@ -10,8 +10,6 @@ use crate::wire::{Call, Message};
 
 /// Shorter than the writes of cp(1), so that the pieces of a copy rarely count.
 const COMMIT_BYTES: std::ops::Range<usize> = 1..128 << 10;
-/// Further commits are expected for this long after each.
-const EXPECTED_FOR: Duration = Duration::from_secs(2);
 
 /// Whether the message requests or replicates a small write.
 pub(crate) fn carries_commit(message: &Message, payload_bytes: usize) -> bool {
@@ -40,7 +38,7 @@ pub(crate) struct RecentCommits {
 impl RecentCommits {
     pub(crate) fn note(&self, now: Instant) {
         self.expected_until
-            .store((now + EXPECTED_FOR).0, Ordering::Relaxed);
+            .store((now + COMMITS_EXPECTED_FOR).0, Ordering::Relaxed);
     }
 
     pub(crate) fn exist(&self, now: Instant) -> bool {

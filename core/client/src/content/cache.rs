@@ -8,6 +8,7 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, without_set_id};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
+use polyfs_schema::limits::{COMMITS_EXPECTED_FOR, SHORT_BYTES_MAX};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, LeaseKind};
@@ -116,6 +117,8 @@ pub(crate) struct ContentCache {
     pub(super) writes: u64,
     /// When write-back last made progress.
     pub(super) saved: Instant,
+    /// Until then, programs are expected to wait for further short writes.
+    pub(super) commits_until: Instant,
     /// When the open requests were last scanned for progress.
     pub(super) refreshed: Instant,
     /// Running lookups of `security.capability`.
@@ -129,6 +132,14 @@ pub(crate) struct ContentCache {
 }
 
 impl ContentCache {
+    /// Records that a program waits for a file's unsaved writes.
+    pub(super) fn note_awaited(&mut self, ino: Ino, now: Instant) {
+        let back = &self.file(ino).back;
+        if (1..=SHORT_BYTES_MAX).contains(&(back.dirty.len() + back.in_flight.len())) {
+            self.commits_until = now + COMMITS_EXPECTED_FOR;
+        }
+    }
+
     pub(super) const fn fresh(&mut self) -> u64 {
         self.last += 1;
         self.last

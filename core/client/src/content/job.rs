@@ -52,6 +52,7 @@ impl Job {
         ino: Ino,
         content: &Content,
         regions: &RegionMap,
+        is_beside_commits: bool,
     ) -> Option<(Owner, Piece)> {
         let regions = self.combines.then_some(regions);
         if !self.is_pipelining {
@@ -61,7 +62,9 @@ impl Job {
             }
             return Some((self.owner(ino), piece));
         }
-        let (batch, piece) = self.pipeline.next_piece(content, regions)?;
+        let (batch, piece) = self
+            .pipeline
+            .next_piece(content, regions, is_beside_commits)?;
         Some((Owner::Batch(ino, batch), piece))
     }
 

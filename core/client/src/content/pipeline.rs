@@ -92,15 +92,30 @@ impl Pipeline {
     }
 
     /// The next piece to send, and its batch. With `regions`, small writes are combined.
+    ///
+    /// Beside commits, new chunks are sent in parts, because a commit cannot overtake a log entry. Others are not, since a
+    /// partial overwrite of a sealed chunk must first restore it.
     pub(super) fn next_piece(
         &mut self,
         content: &Content,
         regions: Option<&RegionMap>,
+        is_beside_commits: bool,
     ) -> Option<(u64, Piece)> {
         let batch = self.batches.iter_mut().find(|it| !it.unsent.is_empty())?;
         let mut piece = batch
             .unsent
             .pop_front_if(|it| content.map.find(it.chunk).is_some())?;
+        let is_new = content
+            .map
+            .find(piece.chunk)
+            .is_some_and(|run| !run.written);
+        if is_beside_commits
+            && is_new
+            && let Some(rest) = piece.shorten()
+        {
+            batch.unsent.push_front(rest);
+            batch.unacknowledged += 1;
+        }
         if let Some(regions) = regions {
             let queued = batch.unsent.len();
             scatter::combine(&mut piece, &mut batch.unsent, content, regions);

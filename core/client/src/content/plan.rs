@@ -5,7 +5,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_schema::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
+use polyfs_schema::limits::{
+    CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX, PAGE_BYTES, SHORT_BYTES_MAX,
+};
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, ChunkRange, ContentOp};
 use polyfs_schema::time::Timestamp;
@@ -49,6 +51,30 @@ impl Piece {
             parts.push((offset, bytes.clone()));
         }
         taken
+    }
+
+    /// Cuts a long write to the smallest of equal parts that still count as bulk data, and returns the rest.
+    pub(super) fn shorten(&mut self) -> Option<Self> {
+        let PieceWhat::Row(offset, parts) = &mut self.what else {
+            return None;
+        };
+        let (start, bytes) = (
+            *offset as usize,
+            parts.iter().map(Bytes::len).sum::<usize>(),
+        );
+        let count = Some(bytes / (SHORT_BYTES_MAX + 2 * PAGE_BYTES)).filter(|it| *it > 1)?;
+        let cut = (start + bytes / count) / PAGE_BYTES * PAGE_BYTES;
+        let (mut room, mut rest) = (cut - start, Vec::new());
+        for part in parts.iter_mut() {
+            rest.push(part.split_off(room.min(part.len())));
+            room -= part.len();
+        }
+        parts.retain(|it| !it.is_empty());
+        rest.retain(|it| !it.is_empty());
+        Some(Self {
+            chunk: self.chunk,
+            what: PieceWhat::Row(in_chunk(cut as u64), rest),
+        })
     }
 }
 
@@ -499,4 +525,38 @@ pub(super) fn fallocate(content: &Content, offset: u64, len: u64, mode: Allocate
         },
     }));
     plan
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_seeds::check_property;
+
+    use super::*;
+
+    #[test]
+    fn shortened_pieces_have_the_same_bytes_and_remain_bulk_data() {
+        let sizes = proptest::collection::vec(40_000..280_000_usize, 2..=3);
+        check_property(64, (0..200_000_u64, sizes), |(start, sizes)| {
+            let buffers = Vec::from_iter(
+                (1..)
+                    .zip(sizes)
+                    .map(|(fill, size)| Bytes::from(vec![fill; size])),
+            );
+            let what = PieceWhat::Row(in_chunk(start), buffers.clone());
+            let (mut next, mut sent) = (Some(Piece { chunk: 0, what }), Vec::new());
+            let whole = join(&buffers);
+            while let Some(mut piece) = next {
+                next = piece.shorten();
+                let PieceWhat::Row(offset, parts) = piece.what else {
+                    panic!("a row stays one")
+                };
+                let part = join(&parts);
+                assert_eq!(u64::from(offset), start + sent.len() as u64);
+                assert!(part.len() > SHORT_BYTES_MAX || part.len() == whole.len());
+                assert!(part.len() < 2 * (SHORT_BYTES_MAX + 2 * PAGE_BYTES));
+                sent.extend_from_slice(&part);
+            }
+            assert!(sent == whole);
+        });
+    }
 }

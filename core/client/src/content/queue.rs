@@ -261,6 +261,7 @@ pub(super) fn sync(
                 is_mapped: false,
                 closes: None,
             });
+            cx.files.note_awaited(ino, cx.env.now.mono);
         }
     }
     advance(cx, ino);

@@ -124,6 +124,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
             is_mapped: *mapped,
             closes: None,
         });
+        cx.files.note_awaited(ino, now);
     }
     cx.files.dirty_bytes = cx.files.dirty_bytes + after - before;
     cx.metadata.hints.observe_time(mtime);
