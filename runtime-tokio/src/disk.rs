@@ -53,6 +53,7 @@ struct Inner {
 /// One open file of the host.
 #[derive(Debug)]
 pub struct FileDisk {
+    is_on_btrfs: bool,
     file: File,
     name: String,
     direct: AtomicBool,
@@ -186,6 +187,7 @@ impl Dir for TokioDir {
             (open(0), false)
         };
         Ok(FileDisk {
+            is_on_btrfs: file.as_ref().is_ok_and(is_on_btrfs),
             file: file.map_err(|error| disk_error(&error, name, 0))?,
             name: name.to_owned(),
             direct: AtomicBool::new(direct),
@@ -381,6 +383,11 @@ impl Disk for FileDisk {
     fn write_synced(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let memory = (bytes.as_ptr(), bytes.len());
         self.pacer.on_commit(Instant::now(), bytes.len());
+        if self.is_on_btrfs {
+            // It commits its log tree twice for a direct write with RWF_DSYNC.
+            self.write_at(offset, bytes)?;
+            return self.sync_data();
+        }
         self.transfer(offset, memory, |file| write_through(file, offset, bytes))
     }
 
@@ -433,6 +440,10 @@ fn is_ext4_of_small_blocks(file: &File) -> bool {
         let blocks = usize::try_from(told.block_size()).unwrap_or(usize::MAX);
         told.filesystem_type() == statfs::EXT4_SUPER_MAGIC && blocks <= DIRECT_ALIGNMENT
     })
+}
+
+fn is_on_btrfs(file: &File) -> bool {
+    statfs::fstatfs(file).is_ok_and(|it| it.filesystem_type() == statfs::BTRFS_SUPER_MAGIC)
 }
 
 /// Whether the page cache holds a byte of a file. Where the filesystem can't say, it is taken to.
