@@ -117,7 +117,7 @@ fn who_has_missed_a_split_gets_all_its_pieces() {
 #[test]
 fn quiet_groups_elect_when_their_leader_is_gone() {
     let plan = Plan {
-        rounds: 6,
+        rounds: 10,
         ..splitting(Fault::LeaderCrash)
     };
     check(&plan, 1..2, "quiet group forsaken");

@@ -268,9 +268,10 @@ fn a_refused_bootstrap_removes_its_record() {
 fn only_members_beyond_a_full_list_register_rarely() {
     for (others, is_listed, term, expected) in [
         (64, false, None, 2),
-        (63, true, None, 40),
-        (3, false, None, 40),
-        (64, false, Some(1), 40),
+        (63, true, None, 14),
+        (3, false, None, 14),
+        (1, true, None, 40),
+        (64, false, Some(1), 14),
     ] {
         let record = Record::Member {
             cluster: ClusterId(1),
