@@ -88,11 +88,11 @@ impl Writer {
 }
 
 /// The round trips of a commit by a writer that has run for so long, and the remote reads between the commits.
-async fn measure(writer: &Writer, seconds: u64) -> (f64, u32) {
+async fn measure(writer: &Writer, seconds: u64, pause_ms: u64) -> (f64, u32) {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(seconds) {
         writer.commit().await;
-        sleep(Duration::from_millis(500)).await;
+        sleep(Duration::from_millis(pause_ms)).await;
     }
     // The leader confirms its leadership for the first read under a lease.
     writer.read(4096).await;
@@ -127,8 +127,10 @@ fn a_shared_region_is_led_by_each_steady_writer_in_turn() {
         for (host, seconds) in [("m2.db", 60), ("m3.db", 90)] {
             let writer = Writer::start(&cluster, host).await;
             cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
-            let ((before, _), (after, _)) =
-                (measure(&writer, 0).await, measure(&writer, seconds).await);
+            let ((before, _), (after, _)) = (
+                measure(&writer, 0, 0).await,
+                measure(&writer, seconds, 100).await,
+            );
             assert!(
                 before >= 2.0 && (1.0..1.3).contains(&after),
                 "{host}: {before:.2} round trips, and then {after:.2}"
@@ -159,7 +161,7 @@ fn an_exclusive_volume_follows_its_writer_to_each_host() {
             sleep(Duration::from_secs(5)).await;
             let writer = Writer::start(&cluster, host).await;
             cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
-            let (trips, remote_reads) = measure(&writer, 60).await;
+            let (trips, remote_reads) = measure(&writer, 60, 500).await;
             assert!(
                 (1.0..1.3).contains(&trips) && remote_reads == 0,
                 "{host}: {trips:.2} round trips, {remote_reads} remote reads"

@@ -12,8 +12,8 @@ use polyfs_schema::writer::CommitCount;
 
 use crate::state::TABLE_MAX;
 
-/// A window with fewer commits is skipped.
-const COMMITS_MIN: u64 = 8;
+/// A window with fewer commits is skipped. The deferred mtimes of a database are not worth a metadata failover.
+const COMMITS_MIN: u64 = 30;
 /// A source is steady after this many windows. Each change doubles that, up to [`DOUBLINGS_MAX`] times.
 const STEADY_WINDOWS: u32 = 3;
 const DOUBLINGS_MAX: u32 = 4;

@@ -53,7 +53,7 @@ impl Shared {
 fn a_leader_follows_only_a_busy_machine_with_most_commits() {
     let mut shared = Shared::new(1);
     let [writer, other] = shared.followers();
-    assert_eq!(shared.commit(&[(writer, 2)], 10), 0);
+    assert_eq!(shared.commit(&[(writer, 20)], 10), 0);
     assert_eq!(shared.commit(&[(writer, 60), (other, 40)], 10), 0);
     assert_eq!(shared.commit(&[(writer, 80), (other, 20)], 4), 1);
     assert_eq!(nodes_of(&shared.world, shared.region).0, writer);
