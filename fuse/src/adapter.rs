@@ -395,7 +395,7 @@ impl Filesystem for Adapter {
             data: Bytes::copy_from_slice(data),
             origin: write_flags,
             flags: convert::open_flags(flags.0),
-            syncs_data: convert::syncs_data(flags.0),
+            syncs_times: convert::syncs_times(flags.0),
             reply,
         };
         write.start();

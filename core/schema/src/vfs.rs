@@ -28,7 +28,7 @@ pub struct OpenFlags {
     pub append: bool,
     /// Truncate to zero length (O_TRUNC).
     pub truncate: bool,
-    /// Each write is durable when it returns, as after fsync (O_SYNC).
+    /// Each write is durable when it returns, as after fdatasync (O_SYNC, O_DSYNC).
     pub sync: bool,
     /// Bypass caches (O_DIRECT). Each write is durable when it returns, as after fdatasync.
     pub direct: bool,

@@ -28,8 +28,8 @@ pub(crate) struct Write {
     pub(crate) origin: WriteFlags,
     /// The descriptor's current flags, plus this write's `RWF_SYNC` or `RWF_DSYNC`.
     pub(crate) flags: OpenFlags,
-    /// They include O_DSYNC, which is part of O_SYNC.
-    pub(crate) syncs_data: bool,
+    /// They include O_SYNC, and not only O_DSYNC.
+    pub(crate) syncs_times: bool,
     pub(crate) reply: ReplyWrite,
 }
 
@@ -48,11 +48,12 @@ impl Write {
         self.flags.append && !self.is_mapped()
     }
 
-    /// The kernel follows a buffered synchronous write with FSYNC, but not a direct one.
+    /// The kernel follows a buffered synchronous write with FSYNC, but not a direct one. A synchronous handle syncs only the
+    /// data.
     fn needs_sync(&self) -> bool {
         !self.is_mapped()
-            && (self.flags.direct || (self.syncs_data && self.is_direct()))
-            && !self.cx.pages.mode(self.ino, self.handle).is_synchronous
+            && (self.flags.direct || (self.flags.sync && self.is_direct()))
+            && (self.syncs_times || !self.cx.pages.mode(self.ino, self.handle).is_synchronous)
     }
 
     pub(crate) fn start(self) {
@@ -128,7 +129,7 @@ impl Write {
         let sync = Call::Sync {
             ino: self.ino,
             handle: Some(self.handle),
-            data_only: !self.flags.sync,
+            data_only: !self.syncs_times,
         };
         let requests = Arc::clone(&self.cx.requests);
         requests.call(self.caller, sync, |outcome| self.finish(running, outcome));

@@ -133,12 +133,12 @@ pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// Whether each write must be followed by the equivalent of fdatasync, or of fsync.
-pub(crate) const fn syncs_data(flags: i32) -> bool {
-    flags & libc::O_DSYNC != 0
+/// Whether each write must also sync the file's times. O_SYNC includes the bit of O_DSYNC.
+pub(crate) const fn syncs_times(flags: i32) -> bool {
+    flags & libc::O_SYNC == libc::O_SYNC
 }
 
-/// The flags of open(2) that matter here. O_DSYNC alone is not among them: each write is followed by a sync of its data.
+/// The flags of open(2) that matter here.
 pub(crate) fn open_flags(flags: i32) -> OpenFlags {
     let access = flags & libc::O_ACCMODE;
     OpenFlags {
@@ -146,7 +146,7 @@ pub(crate) fn open_flags(flags: i32) -> OpenFlags {
         write: access == libc::O_WRONLY || access == libc::O_RDWR,
         append: flags & libc::O_APPEND != 0,
         truncate: flags & libc::O_TRUNC != 0,
-        sync: flags & libc::O_SYNC == libc::O_SYNC,
+        sync: flags & (libc::O_SYNC | libc::O_DSYNC) != 0,
         direct: flags & libc::O_DIRECT != 0,
         exclusive: flags & libc::O_EXCL != 0,
     }

@@ -114,7 +114,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     let waits = flags.sync || flags.direct;
     if waits {
         let target = file.back.writes;
-        file.back.want(target, !flags.sync);
+        file.back.want(target, true);
         file.back.syncs.push(SyncWaiter {
             id: *id,
             target,

@@ -199,22 +199,24 @@ fn fdatasync_leaves_times_to_a_later_fsync() {
 }
 
 #[test]
-fn a_direct_overwrite_leaves_its_time_for_later_unless_it_is_synchronous() {
-    for sync_flag in [false, true] {
+fn a_direct_or_synchronous_overwrite_waits_only_for_its_data() {
+    for is_direct in [false, true] {
         let mut net = Net::new(1, 5);
         let file = create(&mut net, 0);
         write(&mut net, 0, file, 0, &[1; 9000]);
         sync(&mut net, 0, file.0);
         let flags = OpenFlags {
-            direct: true,
-            sync: sync_flag,
+            direct: is_direct,
+            sync: !is_direct,
             ..BOTH
         };
         let direct = (file.0, open(&mut net, 0, file.0, flags));
         net.pass(Duration::from_millis(200));
         let executed = net.cluster.executed;
         write(&mut net, 0, direct, 1000, b"data");
-        assert_eq!(net.cluster.executed - executed, u64::from(sync_flag));
+        let chunk = net.cluster.chunks.values().next().expect("one chunk");
+        assert_eq!(&chunk[1000..1004], b"data");
+        assert_eq!(net.cluster.executed, executed, "bytes alone");
         net.pass(Duration::from_secs(2));
         let (committed, reported) = times(&mut net, file.0);
         assert_eq!(committed, reported);
