@@ -9,6 +9,7 @@ use openraft_rt::AsyncRuntime as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::health::NodeFailure;
 use polyfs_raft::state::{CheckpointError, DefragPacer, Spare, TrimPacer};
+use polyfs_store::wal::LogError;
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -88,6 +89,12 @@ impl<R: Runtime> Checkpointer<R> {
 
     /// Any failure but a full disk would stop the node eventually, so it stops now.
     fn checkpoint_failed(&self, error: &NodeError) {
+        if matches!(
+            error,
+            NodeError::Checkpoint(CheckpointError::Log(LogError::Full))
+        ) {
+            return tracing::info!("the checkpoint waits for space in the log");
+        }
         tracing::warn!(%error, "checkpoint failed");
         if let NodeError::State(error) | NodeError::Checkpoint(CheckpointError::Store(error)) =
             error
