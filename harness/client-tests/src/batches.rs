@@ -12,6 +12,7 @@ use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::limits::COMMITS_EXPECTED_FOR;
 use polyfs_schema::place::{Ino, NameHash};
 use polyfs_schema::request::{Answer, ChunkName, MetaOp, Refusal, RequestBody};
 use polyfs_schema::security::Rights;
@@ -184,6 +185,7 @@ fn tar_needs_at_most_five_entries_per_file_and_cp_four() {
     ] {
         for is_tar in [false, true] {
             let cluster = &mut setup_at(level);
+            cluster.pass(COMMITS_EXPECTED_FOR);
             let (ino, handle) = written(cluster, "a", len);
             assert_eq!(
                 cluster.call(utimens(ino)),
@@ -214,6 +216,18 @@ fn tar_needs_at_most_five_entries_per_file_and_cp_four() {
             assert_eq!(garbage(cluster), []);
         }
     }
+}
+
+#[test]
+fn a_new_chunk_takes_three_entries_only_just_after_a_commit() {
+    let count = |pause| {
+        let cluster = &mut setup();
+        cluster.pass(pause);
+        let file = written(cluster, "a", 1 << 20);
+        fsync(cluster, file).unwrap();
+        entries(cluster)
+    };
+    assert_eq!(count(Duration::ZERO), count(COMMITS_EXPECTED_FOR) + 2);
 }
 
 #[test]

@@ -251,11 +251,13 @@ mod tests {
 
     #[test]
     fn a_late_proof_is_saved_at_once() {
-        let (mut timeline, replica) = (Timeline::load(None, at(0)), (GroupId(1), ReplicaId(1)));
+        let [replica, other] = [1, 2].map(|id| (GroupId(id), ReplicaId(id)));
+        let mut timeline = Timeline::load(None, at(0));
         timeline.request_save();
         timeline.raise_horizon(replica, Duration::ZERO);
         timeline.note_files(&[(Ino(1), ctime(1))], at(1));
         let saves = (1..100).filter(|second| {
+            timeline.raise_horizon(other, Duration::from_secs(*second));
             if *second >= 9 {
                 timeline.raise_horizon(replica, Duration::from_secs(*second));
             }
