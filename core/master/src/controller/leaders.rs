@@ -80,6 +80,10 @@ impl Survey<'_> {
         }
     }
 
+    fn may_lead(&self, replica: &ReplicaSurvey<'_>) -> bool {
+        replica.stays && replica.fault.is_none() && !self.nodes[replica.site].is_stalled()
+    }
+
     /// The target of a transfer that is too recent to show in heartbeats.
     fn pending_transfer_target(&self, info: &GroupSurvey<'_>) -> Option<NodeId> {
         let (at, node) = self.controller.transferred.get(&info.id)?;
@@ -129,9 +133,7 @@ impl Plan<'_, '_> {
             {
                 continue;
             }
-            let is_fit = |target: &&ReplicaSurvey<'_>| {
-                target.stays && target.fault.is_none() && !survey.nodes[target.site].is_stalled()
-            };
+            let is_fit = |target: &&ReplicaSurvey<'_>| survey.may_lead(target);
             let fitness = |site: usize| survey.nodes[site].fitness();
             let uplinks = &survey.controller.uplinks;
             let voters = || info.replicas.iter().filter(|it| it.votes()).filter(is_fit);
@@ -181,13 +183,12 @@ impl Plan<'_, '_> {
                 && !survey.may_have_dead_leases(info)
                 && turns[from].max(turns[to]) < pace
             {
+                let beside_writer = [from, to].map(|site| survey.is_beside_writer(info, site));
                 let cause = if uplinks.should_leave(leader.node, fastest) {
                     Cause::LeaderSlowUplink
-                } else if survey.is_beside_writer(info, from) && !survey.is_beside_writer(info, to)
-                {
+                } else if beside_writer == [true, false] {
                     continue;
-                } else if survey.is_beside_writer(info, to) && !survey.is_beside_writer(info, from)
-                {
+                } else if beside_writer == [false, true] {
                     Cause::Locality
                 } else if spreads
                     && (!is_young || info.goal.pool.is_some())

@@ -129,24 +129,7 @@ async fn execute<R: Runtime>(
             Some(VolumeReply::Declarations(page))
         }
         VolumeRequest::Retained => Some(retained(&*master.state()?)),
-        VolumeRequest::Propose(entry) => {
-            let is_change = matches!(entry, VolumeEntry::Change { .. });
-            let result = match propose(master, entry).await? {
-                // An unfinished clone accepts new options, but only its copier activates it.
-                Ok((id, record))
-                    if is_change && master.state()?.catalog.clones().contains_key(&id) =>
-                {
-                    Ok((id, record))
-                }
-                Ok((id, record)) if record.phase == Phase::Creating => {
-                    pools::start_pending(master);
-                    pools::wait(master, id).await?;
-                    activate(master, id, &record).await?
-                }
-                result => result,
-            };
-            with_view(master, |view, state, _| view.changed(state, result))
-        }
+        VolumeRequest::Propose(entry) => commit(master, entry).await,
         VolumeRequest::Settings(session) => {
             with_view(master, |_, state, _| settings(state, session))
         }
@@ -207,6 +190,27 @@ async fn execute<R: Runtime>(
             VolumeReply::Quotas(view.ledger.report(now, report, &state.catalog, last))
         }),
     }
+}
+
+/// Proposes an entry, and activates the volume that it creates.
+async fn commit<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    entry: VolumeEntry,
+) -> Option<VolumeReply> {
+    let is_change = matches!(entry, VolumeEntry::Change { .. });
+    let result = match propose(master, entry).await? {
+        // An unfinished clone accepts new options, but only its copier activates it.
+        Ok((id, record)) if is_change && master.state()?.catalog.clones().contains_key(&id) => {
+            Ok((id, record))
+        }
+        Ok((id, record)) if record.phase == Phase::Creating => {
+            pools::start_pending(master);
+            pools::wait(master, id).await?;
+            activate(master, id, &record).await?
+        }
+        result => result,
+    };
+    with_view(master, |view, state, _| view.changed(state, result))
 }
 
 fn settings(state: &MasterState, session: Option<SessionId>) -> VolumeReply {
