@@ -9,6 +9,7 @@ use polyfs_replication::forwarding::{LOG_RETENTION, WriterMatch};
 use polyfs_replication::saturation::SaturationMeter;
 use polyfs_replication::uplink::UplinkMeter;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::time::Instant;
 
 use crate::commits::RecentCommits;
@@ -16,6 +17,17 @@ use crate::conn::Peer;
 
 /// A peer counts as a writer for this long after its last large write.
 const WRITER_FOR: Duration = Duration::from_secs(30);
+/// The writers' byte counts are halved when their sum exceeds this, so that they describe the latest writes.
+const RECENT_BYTES_MAX: u64 = 8 << 20;
+/// A peer does not count as a writer if another has recently written this many times as much.
+const HEAVIER_FACTOR: u64 = 4;
+
+/// A peer's recent large writes.
+#[derive(Debug, Default)]
+struct Writer {
+    last: Instant,
+    bytes: u64,
+}
 
 /// Where a peer runs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +54,7 @@ impl Location {
 pub struct Uplink {
     meter: Mutex<UplinkMeter>,
     saturation: Mutex<SaturationMeter>,
-    writers: Mutex<SortedMap<Arc<Location>, Instant>>,
+    writers: Mutex<SortedMap<Arc<Location>, Writer>>,
     forwarded: Mutex<Option<Instant>>,
     commits: RecentCommits,
 }
@@ -140,25 +152,37 @@ impl PeerPath {
         }
     }
 
-    /// Records a large write from the peer.
+    /// Records a write of a whole chunk from the peer.
     pub fn note_write(&self, now: Instant) {
+        self.note_write_of(now, CHUNK_BYTES);
+    }
+
+    /// Records a large write from the peer.
+    pub fn note_write_of(&self, now: Instant, bytes: u64) {
         let mut writers = self.uplink.writers.lock();
-        if writers.insert(Arc::clone(&self.peer), now).is_none() {
-            writers.retain(|_, at| now.since(*at) < WRITER_FOR);
+        writers.retain(|_, it| now.since(it.last) < WRITER_FOR);
+        if writers.values().map(|it| it.bytes).sum::<u64>() > RECENT_BYTES_MAX {
+            writers.values_mut().for_each(|it| it.bytes /= 2);
         }
+        let writer = writers.entry(Arc::clone(&self.peer)).or_default();
+        writer.last = now;
+        writer.bytes += bytes;
     }
 
     pub(crate) fn commits(&self) -> &RecentCommits {
         &self.uplink.commits
     }
 
-    /// Whether the peer shares its uplink with a writer.
+    /// Whether the peer shares its uplink with one of the heaviest writers. If every follower counted as a writer, the
+    /// one whose uplink is full might be chosen to forward.
     pub fn writer_match(&self, now: Instant) -> WriterMatch {
         let writers = self.uplink.writers.lock();
         let recent = writers
             .iter()
-            .filter(|(_, at)| now.since(**at) < WRITER_FOR);
-        let matches = recent.map(|(writer, _)| self.peer.compare(writer));
+            .filter(|(_, it)| now.since(it.last) < WRITER_FOR);
+        let most = writers.values().map(|it| it.bytes).max().unwrap_or(0);
+        let heavy = recent.filter(|(_, it)| it.bytes * HEAVIER_FACTOR > most);
+        let matches = heavy.map(|(writer, _)| self.peer.compare(writer));
         matches.max().unwrap_or(WriterMatch::None)
     }
 }
@@ -181,5 +205,26 @@ mod tests {
             assert_eq!(path.writer_match(now), expected);
             assert_eq!(path.writer_match(now + WRITER_FOR), WriterMatch::None);
         }
+    }
+
+    #[test]
+    fn an_earlier_or_light_writer_does_not_count_beside_a_copy() {
+        let (uplink, now) = (Arc::new(Uplink::default()), Instant(0));
+        let [earlier, light, copying] = ["10.8.0.1:1", "10.8.0.2:1", "10.8.0.3:1"]
+            .map(|address| uplink.path_to(Peer::Mount, address, None));
+        let are_writers = || {
+            [&earlier, &light, &copying].map(|it| it.writer_match(now) == WriterMatch::Address)
+        };
+        (0..500).for_each(|_| earlier.note_write(now));
+        for _ in 0..16 {
+            light.note_write_of(now, 64 << 10);
+            copying.note_write(now);
+        }
+        assert_eq!(are_writers(), [false, false, true]);
+        for _ in 0..8 {
+            earlier.note_write(now);
+            copying.note_write(now);
+        }
+        assert_eq!(are_writers(), [true, false, true]);
     }
 }

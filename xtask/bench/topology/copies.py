@@ -30,14 +30,18 @@ def copy(directory: Path, seconds: float) -> Copied:
         return Copied(size, time.monotonic() - began)
 
 
+def busiest_link(cluster: Cluster, sent_before: list[int], copied: Copied) -> Figures:
+    busiest = max(new - old for new, old in zip(cluster.hosts.sent_bytes(), sent_before, strict=True))
+    return {"copies": busiest / copied.size}
+
+
 def alone(cluster: Cluster) -> Figures:
     directory = cluster.new_directory()
     with cluster.slow_links():
         before = cluster.hosts.sent_bytes()
         copied = copy(directory, cluster.profile.copy_s)
         cluster.hosts.settle()
-        busiest = max(new - old for new, old in zip(cluster.hosts.sent_bytes(), before, strict=True))
-    return copied.figures() | {"copies": busiest / copied.size}
+    return copied.figures() | busiest_link(cluster, before, copied)
 
 
 def commit_beside(cluster: Cluster, directory: Path) -> Figures:
@@ -45,10 +49,12 @@ def commit_beside(cluster: Cluster, directory: Path) -> Figures:
     times: list[float] = []
     with opened(small) as file, cluster.slow_links(), ThreadPoolExecutor(1) as pool:
         commit(file, [0])
+        before = cluster.hosts.sent_bytes()
         copying = pool.submit(copy, directory, cluster.profile.copy_s)
         while not times or not copying.done():
             times.append(milliseconds(lambda: commit(file, [0])))
-    return {"ms": statistics.mean(times), "worst": max(times)} | copying.result().figures()
+    copied = copying.result()
+    return {"ms": statistics.mean(times), "worst": max(times)} | copied.figures() | busiest_link(cluster, before, copied)
 
 
 def commit_beside_copy(cluster: Cluster) -> Figures:
