@@ -44,7 +44,7 @@ RATIOS = {
 # Each of these rows has a cluster of its own.
 FIGURES = {
     "lock-wait": [
-        Figure("round trips until a blocked waiter on another mount has the lock", "lock_wake_round_trips", 3),
+        Figure("round trips until a blocked waiter on another mount has the lock", "lock_wake_round_trips", 2.5),
         Figure("the same in ms, without a delay", "lock_wake_ms"),
     ],
     "idle": [

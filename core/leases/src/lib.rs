@@ -267,6 +267,22 @@ impl LeaseTable {
         (self.recall_for_first(ino), again)
     }
 
+    /// Recalls another session's exclusive lease, because `session` is about to request a `kind` lease.
+    pub fn recall_ahead(
+        &mut self,
+        ino: Ino,
+        session: SessionId,
+        kind: LeaseKind,
+    ) -> Vec<LeaseRecall> {
+        match self.files.get_mut(&ino) {
+            Some(file) if file.queue.is_empty() && file.conflicts(session, LeaseKind::Shared) => {
+                self.recalled.insert(ino);
+                file.recalls(ino, session, kind)
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// The recalls that the first waiter needs.
     fn recall_for_first(&mut self, ino: Ino) -> Vec<LeaseRecall> {
         let Some(file) = self.files.get_mut(&ino) else {

@@ -84,6 +84,9 @@ pub const TIMES_BEHIND_UNSEEN: Duration = Duration::from_millis(100);
 /// Flush rounds count from 1. A lease holder names this round to report that it is still working on a recall.
 pub const PROGRESS_ROUND: u64 = 0;
 
+/// The round of a lock notice for the waiter that will probably get the lock. Other notices have round 0.
+pub const LOCK_NOTICE_FIRST: u64 = 1;
+
 /// The most locked ranges of one inode.
 pub const LOCKS_MAX: usize = 4096;
 /// A mount requests the lock delegation of an open file from this many lock calls on.

@@ -5,9 +5,10 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::RecallKind;
+use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, OpenFlags, Reply};
 
-use crate::calls::new_inode;
+use crate::calls::{File, data, new_inode, opened, read, write};
 use crate::cluster::{Cluster, Config, ROOT};
 
 /// A mount, and the lock owner of a program on it.
@@ -115,6 +116,80 @@ fn a_waiter_wakes_within_three_round_trips() {
             assert!(slowest <= 3, "{waiter:?} after {calls} calls: {slowest} ms");
         }
     }
+}
+
+/// Opens the file again. The handle is for the calls with which a mount uses its lease.
+fn open(cluster: &mut Cluster, mount: usize, ino: Ino) -> File {
+    let flags = OpenFlags::READ_WRITE;
+    (ino, opened(cluster.call_on(mount, Call::Open { ino, flags })))
+}
+
+/// Locks as the FUSE adapter does, which also waits for the lease. Then checks the previous holder's byte, and writes the next.
+fn finish_turn(cluster: &mut Cluster, mount: usize, file: File, locking: CallId, turn: u8) -> Instant {
+    let (ino, handle) = file;
+    cluster.finish(locking).unwrap();
+    let revalidate = Call::Revalidate { ino, handle };
+    cluster.call_on(mount, revalidate).unwrap();
+    let granted = cluster.now.mono;
+    let found = data(cluster.call_on(mount, read(file, 0, 1)));
+    assert_eq!(found.first().copied(), turn.checked_sub(1));
+    let next = write(file, Some(0), vec![turn].into());
+    cluster.call_on(mount, next).unwrap();
+    granted
+}
+
+/// The most round trips that two mounts need to pass a lock and a changed file between them.
+fn slowest_handover(is_contended: bool) -> u128 {
+    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let files = [0, 1].map(|mount| open(&mut cluster, mount, ino));
+    let locking = start_lock(&mut cluster, ino, PROGRAMS[0], LockKind::Exclusive);
+    finish_turn(&mut cluster, 0, files[0], locking, 0);
+    let mut slowest = 0;
+    for turn in 1..10 {
+        let mount = usize::from(turn % 2);
+        let (holder, next) = (PROGRAMS[1 - mount], PROGRAMS[mount]);
+        let waiting = is_contended.then(|| start_lock(&mut cluster, ino, next, LockKind::Exclusive));
+        cluster.pass_millis(10);
+        let mut began = cluster.now.mono;
+        unlock(&mut cluster, ino, holder);
+        let locking = waiting.unwrap_or_else(|| {
+            began = cluster.now.mono;
+            start_lock(&mut cluster, ino, next, LockKind::Exclusive)
+        });
+        let granted = finish_turn(&mut cluster, mount, files[mount], locking, turn);
+        // By then both mounts have seen a recall.
+        if turn > 2 {
+            slowest = slowest.max(granted.since(began).as_millis());
+        }
+    }
+    slowest
+}
+
+#[test]
+fn the_lease_moves_with_the_lock() {
+    assert_eq!([true, false].map(slowest_handover), [2, 2]);
+}
+
+#[test]
+fn a_waiter_that_is_overtaken_takes_the_lease_only_once() {
+    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let file = open(&mut cluster, 0, ino);
+    let [one, waiter, two] = PROGRAMS;
+    let locking = start_lock(&mut cluster, ino, one, LockKind::Exclusive);
+    finish_turn(&mut cluster, 0, file, locking, 0);
+    let waiting = start_lock(&mut cluster, ino, waiter, LockKind::Exclusive);
+    cluster.trace.clear();
+    for (turn, [(mount, owner), next]) in (1..).zip([[one, two], [two, one]].repeat(10)) {
+        cluster.pass_millis(7);
+        let (start, end) = (0, 9);
+        cluster.start_on(mount, Call::Unlock { ino, owner, start, end });
+        let locking = start_lock(&mut cluster, ino, next, LockKind::Exclusive);
+        finish_turn(&mut cluster, 0, file, locking, turn);
+    }
+    assert!(!cluster.has_finished(waiting));
+    let recalls = cluster.trace.recalls.iter();
+    let releases = recalls.filter(|it| **it == RecallKind::Release).count();
+    assert!(releases <= 2, "{releases} recalls of the lease");
 }
 
 #[test]

@@ -419,7 +419,7 @@ impl<R: Runtime> Incoming for Server<R> {
                     && matches!(body, Call::Request(_))
                     && let Some(path) = from.path().get()
                 {
-                    path.note_write(self.node.runtime().now().mono);
+                    path.note_write_of(self.node.runtime().now().mono, payload.len() as u64);
                 }
                 self.call(from, id, body, payload);
             }

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
+use polyfs_schema::limits::LOCK_NOTICE_FIRST;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaOp, RequestBody};
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, Outcome};
 
 use super::runner;
-use crate::content::replies;
+use crate::content::{handles, lease, replies};
 use crate::diagnosis::IoCause;
 use crate::ops::locks::LockCall;
 use crate::ops::machine::OpEvent;
@@ -38,6 +39,15 @@ pub(super) fn on_delegation_response(parts: &mut Parts, ino: Ino, number: u64, a
 pub(crate) fn on_recall(parts: &mut Parts, ino: Ino, number: u64) {
     if let Some(op) = parts.locks.delegations.recall(ino, number) {
         send_return(parts, ino, number, op);
+    }
+}
+
+/// The leader reports that a lock may be free. The waiter that will probably get it requests the file's lease with it.
+pub(crate) fn on_lock_freed(parts: &mut Parts, ino: Ino, round: u64) {
+    let is_waiting = !parts.locks.lock_calls(|of| of == ino).is_empty();
+    runner::wake_lock_waiters(parts, ino);
+    if is_waiting && round == LOCK_NOTICE_FIRST {
+        lease::acquire_ahead(&mut parts.content_context(), ino);
     }
 }
 
@@ -148,6 +158,9 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             parts.files.note_unlock(ino);
             parts.requests.try_parked();
             count_lock_call(parts, ino);
+            if parts.locks.delegations.held_grant(ino).is_none() {
+                handles::write_back_for_next_holder(&mut parts.content_context(), ino);
+            }
             runner::start_call(parts, id, LockCall::unlock(ino, owner, start, end));
         }
         _ => unreachable!("the caller tells these apart"),

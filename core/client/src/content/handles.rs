@@ -252,6 +252,17 @@ pub(crate) fn flush(
     }
 }
 
+/// Starts write-back at an unlock, if mounts take turns at the file: the next holder would wait for it.
+pub(crate) fn write_back_for_next_holder(cx: &mut ContentContext<'_>, ino: Ino) {
+    if let Some(file) = cx.files.by_ino.get_mut(&ino)
+        && file.lease.was_recalled
+        && file.has_bytes()
+    {
+        file.back.want_all();
+        queue::advance(cx, ino);
+    }
+}
+
 /// Releases a handle after its last descriptor is closed.
 pub(crate) fn release(cx: &mut ContentContext<'_>, handle: Handle) {
     let Some(opened) = cx.files.handles.remove(&handle) else {

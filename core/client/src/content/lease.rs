@@ -57,6 +57,18 @@ pub(super) fn acquire(cx: &mut ContentContext<'_>, ino: Ino, kind: LeaseKind) {
     );
 }
 
+/// Requests the lease of an open file that is about to be used.
+pub(crate) fn acquire_ahead(cx: &mut ContentContext<'_>, ino: Ino) {
+    let now = cx.env.now.mono;
+    if let Some(file) = cx.files.by_ino.get(&ino)
+        && file.opens > 0
+        && file.is_idle()
+        && !file.allows(file.min_lease(), now)
+    {
+        acquire(cx, ino, file.min_lease());
+    }
+}
+
 /// Registers a new session with each region that holds an open file: a region keeps unlinked inodes only for sessions
 /// that it knows (P9).
 pub(crate) fn introduce_session(cx: &mut ContentContext<'_>) {

@@ -62,6 +62,8 @@ pub(super) struct LeaseState {
     /// The rest of the chunk map is being fetched.
     pub(super) mapping: bool,
     pub(super) recall: Option<Recalling>,
+    /// Another mount has wanted the lease since this one began to use the file.
+    pub(super) was_recalled: bool,
     /// A write under it has failed, so it must be abandoned rather than released.
     pub(super) failed: bool,
     /// Grants up to this serial have been returned.

@@ -42,6 +42,7 @@ pub(crate) fn on_recall(cx: &mut ContentContext<'_>, node: NodeId, recall: Recal
     timeouts::report_recall_progress(cx, ino, serial);
     let file = cx.files.file(ino);
     file.tail.on_recall();
+    file.lease.was_recalled |= recall.want != RecallKind::Flush;
     // The recall may name a later grant, from a retried request, and then covers ours too. A flush does not revoke that
     // grant: its own recall may still arrive first.
     if recall.want == RecallKind::Flush {

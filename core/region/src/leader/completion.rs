@@ -27,9 +27,7 @@ pub(super) fn on_applied(
     match (applied, &operation.recipient) {
         (Applied::Answer(answer), _) => match operation.recipient {
             Recipient::Client(_) => {
-                parts
-                    .lock_waiters
-                    .on_applied(cx.env, cx.state, &operation, &answer)?;
+                parts.lock_waiters.on_applied(cx, &operation, &answer)?;
                 respond(cx, &operation, answer)
             }
             Recipient::Query(query) => continue_query(parts, cx, query, answer),

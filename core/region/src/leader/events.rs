@@ -111,7 +111,7 @@ fn on_applied(
         }
         Some(Job::End { session }) => {
             cx.inheritance.on_session_ended(cx.state, session)?;
-            parts.lock_waiters.on_session_ended(cx.env, cx.state)?;
+            parts.lock_waiters.on_session_ended(cx)?;
         }
         Some(Job::Unawaited) | None => {}
         Some(

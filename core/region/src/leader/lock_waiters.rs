@@ -1,6 +1,9 @@
-//! Notifies clients when a lock that they were refused may be free.
+//! Notifies clients when a lock that they were refused may be free, and moves the file's content lease with the lock.
 //!
 //! Notices are hints. They are neither replicated nor repeated, because a blocked client also polls.
+//!
+//! A mount reports a lock as granted only once it has the file's lease. So the leader recalls that lease as soon as it
+//! knows who gets the lock next: when it grants the lock, or wakes the first waiter.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -8,17 +11,18 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::error::FsError;
-use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
+use polyfs_schema::limits::LOCK_NOTICE_FIRST;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, MetaOp, MetaReply, RecallKind};
+use polyfs_schema::request::{Answer, LeaseKind, MetaOp, MetaReply, RecallKind};
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::LockRange;
+use polyfs_schema::vfs::{LockKind, LockRange};
 
 use super::delegations;
-use super::env::Env;
+use super::leases::context::LeaseContext;
 use super::pending::Operation;
 use crate::lock::{self, Outcome, Owner};
 
@@ -34,6 +38,10 @@ struct Waiter {
     owner: Owner,
     wanted: LockRange,
     until: Instant,
+    /// It has been told to retry, and has not done so yet.
+    is_notified: bool,
+    /// Another owner took the lock after a notice. That may happen again, so the lease stays where it is.
+    was_overtaken: bool,
 }
 
 /// The owners whose last request for a lock met a conflict, oldest first.
@@ -48,7 +56,7 @@ impl LockWaiters {
             && let Some(waiters) = self.0.get(ino)
             && waiters
                 .iter()
-                .any(|it| it.owner.0 != session && now < it.until)
+                .any(|it| it.owner.0 != session && now < it.until && !it.is_notified)
         {
             *delegate = None;
         }
@@ -57,13 +65,12 @@ impl LockWaiters {
     /// Follows up an applied operation.
     pub(super) fn on_applied(
         &mut self,
-        env: &mut Env,
-        state: &dyn KvRead,
+        cx: &mut LeaseContext<'_>,
         operation: &Operation,
         answer: &Answer,
     ) -> Result<(), KvError> {
         if let CommandBody::Meta(MetaOp::Unlock { ino, .. }) = operation.body {
-            return self.notify(env, state, ino);
+            return self.notify(cx, ino);
         }
         let CommandBody::Meta(MetaOp::SetLock {
             ino, owner, lock, ..
@@ -72,30 +79,38 @@ impl LockWaiters {
             return Ok(());
         };
         let owner = (operation.header.session, owner);
-        if let Some(waiters) = self.0.get_mut(&ino) {
-            waiters.retain(|it| it.owner != owner);
-        }
+        let earlier = self.0.get_mut(&ino).and_then(|waiters| {
+            let index = waiters.iter().position(|it| it.owner == owner)?;
+            Some(waiters.remove(index))
+        });
         if *answer != Answer::Meta(Err(FsError::WouldBlock)) {
-            return self.notify(env, state, ino);
+            if matches!(answer, Answer::Meta(Ok(_))) {
+                cx.recall_ahead(ino, owner.0, lease_for(lock));
+            }
+            return self.notify(cx, ino);
         }
-        if env.level >= Level::LOCK_NOTICES {
-            self.add(env.now.mono, ino, owner, lock);
+        if cx.env.level >= Level::LOCK_NOTICES {
+            let now = cx.env.now.mono;
+            let earlier = earlier.filter(|it| now < it.until);
+            let waiter = Waiter {
+                owner,
+                wanted: lock,
+                until: now + WAITER_LIFE,
+                is_notified: false,
+                was_overtaken: earlier.is_some_and(|it| it.is_notified || it.was_overtaken),
+            };
+            self.add(now, ino, waiter);
         }
         Ok(())
     }
 
     /// A session has ended, and its locks with it.
-    pub(super) fn on_session_ended(
-        &mut self,
-        env: &mut Env,
-        state: &dyn KvRead,
-    ) -> Result<(), KvError> {
+    pub(super) fn on_session_ended(&mut self, cx: &mut LeaseContext<'_>) -> Result<(), KvError> {
         let inos: Vec<Ino> = self.0.keys().copied().collect();
-        inos.into_iter()
-            .try_for_each(|ino| self.notify(env, state, ino))
+        inos.into_iter().try_for_each(|ino| self.notify(cx, ino))
     }
 
-    fn add(&mut self, now: Instant, ino: Ino, owner: Owner, wanted: LockRange) {
+    fn add(&mut self, now: Instant, ino: Ino, waiter: Waiter) {
         if self.0.len() >= FILES_MAX {
             self.0
                 .retain(|_, waiters| waiters.iter().any(|it| now < it.until));
@@ -104,39 +119,48 @@ impl LockWaiters {
             let waiters = self.0.entry(ino).or_default();
             waiters.retain(|it| now < it.until);
             if waiters.len() < WAITERS_PER_FILE_MAX {
-                let until = now + WAITER_LIFE;
-                waiters.push(Waiter {
-                    owner,
-                    wanted,
-                    until,
-                });
+                waiters.push(waiter);
             }
         }
     }
 
-    /// Notifies and forgets the first waiters that no lock in the region's state blocks any longer.
-    fn notify(&mut self, env: &mut Env, state: &dyn KvRead, ino: Ino) -> Result<(), KvError> {
+    /// Notifies the first waiters that no lock in the region's state blocks any longer.
+    fn notify(&mut self, cx: &mut LeaseContext<'_>, ino: Ino) -> Result<(), KvError> {
         let Some(mut waiters) = self.0.remove(&ino) else {
             return Ok(());
         };
-        let (record, now) = (lock::get(state, ino)?, env.now.mono);
+        let (record, now) = (lock::get(cx.state, ino)?, cx.env.now.mono);
         waiters.retain(|it| now < it.until);
-        let may_succeed = |it: &mut Waiter| {
+        let may_succeed = |it: &&mut Waiter| {
             !matches!(
                 record.test(it.owner, it.wanted),
                 Outcome::Replied(Ok(MetaReply::Lock(Some(_))))
-            ) && !planted!("lock_waiter_not_notified")
+            ) && !it.is_notified
+                && !planted!("lock_waiter_not_notified")
         };
-        for waiter in waiters.extract_if(.., may_succeed).take(NOTICES_MAX) {
-            let to = Delegation {
-                session: waiter.owner.0,
-                grant: 0,
-            };
-            delegations::recall(env, (ino, RecallKind::LockFreed), to);
+        let woken = waiters.iter_mut().filter(may_succeed).take(NOTICES_MAX);
+        for (rank, waiter) in woken.enumerate() {
+            waiter.is_notified = true;
+            let session = waiter.owner.0;
+            let is_favourite = rank == 0 && !waiter.was_overtaken;
+            let grant = if is_favourite { LOCK_NOTICE_FIRST } else { 0 };
+            let to = Delegation { session, grant };
+            delegations::recall(cx.env, (ino, RecallKind::LockFreed), to);
+            if is_favourite {
+                cx.recall_ahead(ino, session, lease_for(waiter.wanted));
+            }
         }
         if !waiters.is_empty() {
             self.0.insert(ino, waiters);
         }
         Ok(())
+    }
+}
+
+/// The lease that the holder of a lock probably needs.
+const fn lease_for(lock: LockRange) -> LeaseKind {
+    match lock.kind {
+        LockKind::Shared => LeaseKind::Shared,
+        LockKind::Exclusive => LeaseKind::Exclusive,
     }
 }

@@ -147,6 +147,16 @@ impl LeaseContext<'_> {
         self.recall_views_for_writer(ino);
     }
 
+    /// Starts the recalls that a `kind` lease for `session` will need, if another session holds the exclusive one.
+    pub(crate) fn recall_ahead(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) {
+        let recalls = self.leases.recall_ahead(ino, session, kind);
+        if !recalls.is_empty() && kind == LeaseKind::Exclusive {
+            let views = self.views.recall_others(self.env.now.mono, ino, session);
+            changes::send_view_recalls(self.env, views);
+        }
+        waiters::send_recalls(self.env, recalls);
+    }
+
     /// If the first waiter wants the exclusive lease, recalls the views of other sessions. It gets the lease after the last.
     pub(super) fn recall_views_for_writer(&mut self, ino: Ino) {
         if let Some((session, LeaseKind::Exclusive)) = self.leases.first_waiting(ino) {
