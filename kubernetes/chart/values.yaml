@@ -16,6 +16,8 @@ kubeletDir: /var/lib/kubelet
 hostDir: /var/lib/polyfs-kubernetes
 # An existing directory on each data disk, such as [/mnt/a, /mnt/b]. The node annotation polyfs/data overrides it.
 disks: []
+# A Secret whose key `key` encrypts the disks of new nodes. KEEP A COPY OUTSIDE THE CLUSTER.
+diskKeySecret: ""
 # The labels that a node needs to store data, such as {pool: storage}. Other nodes only mount, unless they already have data.
 storageNodes: {}
 # The variables of docs/reference/kubernetes.md, such as {POLYFS_CAPACITY: 500GB}. They override the ConfigMap polyfs-settings.

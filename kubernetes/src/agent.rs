@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
+use polyfs_supervisor::disk_key::AgentKey;
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::stop_gate::RestartGate;
@@ -57,6 +58,8 @@ pub struct Config {
     pub node_flags: Vec<String>,
     /// Additional flags for `polyfs mount`.
     pub mount_flags: Vec<String>,
+    /// The key that encrypts the host's disks.
+    pub disk_key: Option<AgentKey>,
     /// Whether pods without the annotation `polyfs/failover` may be deleted by force.
     pub fails_over: bool,
 }
@@ -96,6 +99,9 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         config.waypoints.is_empty() || !dir.has_joined(),
         "POLYFS_WAYPOINT would stop this node's storage; unset it, or uninstall PolyFS and move its directory aside"
     );
+    if let Some(key) = &config.disk_key {
+        key.serve(dir)?;
+    }
     let (api, node) = (&Api::in_cluster()?, &config.node_name);
     report::save(dir, config, &api.namespace)?;
     let discovery = Discovery::new(api, dir, node)?;

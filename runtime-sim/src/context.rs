@@ -10,6 +10,7 @@ use std::sync::Weak;
 
 use madsim::task::NodeId;
 use madsim::time::TimeHandle;
+use polyfs_store::encryption::{Key, StoreCipher};
 
 use crate::clock::MachineClock;
 use crate::trace::{Recorder, Trace};
@@ -18,6 +19,7 @@ use crate::trace::{Recorder, Trace};
 struct Context {
     clocks: BTreeMap<NodeId, MachineClock>,
     recorder: Recorder,
+    disk_cipher: Option<StoreCipher>,
     cleanups: Vec<Box<dyn FnOnce()>>,
     /// Values that must not outlive the run, with their descriptions.
     tracked: Vec<(String, Weak<dyn Any>)>,
@@ -38,6 +40,16 @@ pub(crate) fn reset() {
 /// Remembers the clock of the running simulation until [`reset`].
 pub(crate) fn cache_time() {
     TIME.set(Some(TimeHandle::current()));
+}
+
+/// Sets whether the disks of this run are encrypted. They share one key, so that images can move between them.
+pub(crate) fn encrypt_disks(is_encrypted: bool) {
+    let cipher = is_encrypted.then(|| StoreCipher::new(Key::new([1; 32])));
+    CONTEXT.with_borrow_mut(|context| context.disk_cipher = cipher);
+}
+
+pub(crate) fn disk_cipher() -> Option<StoreCipher> {
+    CONTEXT.with_borrow(|context| context.disk_cipher.clone())
 }
 
 /// Registers a function for [`clean_up`].

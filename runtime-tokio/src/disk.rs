@@ -18,6 +18,7 @@ use nix::sys::statvfs::{fstatvfs, statvfs};
 use nix::unistd::{SysconfVar, sysconf};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
+use polyfs_store::encryption::{FileCipher, StoreCipher};
 
 use crate::database_dir;
 use crate::errno::disk_error;
@@ -40,6 +41,7 @@ pub struct TokioDir {
     headroom_bytes: u64,
     /// Holds the log and the database.
     database: Option<Arc<Self>>,
+    cipher: Option<StoreCipher>,
 }
 
 #[derive(Debug)]
@@ -57,6 +59,7 @@ pub struct FileDisk {
     file: File,
     name: String,
     direct: AtomicBool,
+    cipher: FileCipher,
     pacer: Arc<WritePacer>,
 }
 
@@ -75,6 +78,7 @@ impl TokioDir {
             limitations: Limitations::default(),
             headroom_bytes: 0,
             database: None,
+            cipher: None,
             inner: Arc::new(Inner {
                 path,
                 handle,
@@ -137,6 +141,13 @@ impl TokioDir {
         self
     }
 
+    /// Encrypts the store's files, including those in the database directory.
+    #[must_use]
+    pub fn with_cipher(mut self, cipher: Option<StoreCipher>) -> Self {
+        self.cipher = cipher;
+        self
+    }
+
     fn holder_of(&self, name: &str) -> &Inner {
         let database = self
             .database
@@ -191,6 +202,7 @@ impl Dir for TokioDir {
             file: file.map_err(|error| disk_error(&error, name, 0))?,
             name: name.to_owned(),
             direct: AtomicBool::new(direct),
+            cipher: FileCipher::new(self.cipher.as_ref(), name),
             pacer: Arc::clone(&self.holder_of(name).pacer),
         })
     }
@@ -248,6 +260,10 @@ impl Dir for TokioDir {
 
     fn headroom_bytes(&self) -> u64 {
         self.headroom_bytes
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.cipher.is_some()
     }
 
     fn can_punch(&self) -> bool {
@@ -310,6 +326,24 @@ impl FileDisk {
         }
     }
 
+    fn write_stored(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let memory = (bytes.as_ptr(), bytes.len());
+        self.transfer(offset, memory, |file| file.write_all_at(bytes, offset))
+    }
+
+    fn write_paced(&self, mut offset: u64, mut bytes: &[u8]) -> Result<(), DiskError> {
+        while !bytes.is_empty() {
+            let grant = self.pacer.grant(Instant::now(), bytes.len());
+            if grant.pauses {
+                std::thread::sleep(write_pacer::PAUSE);
+            }
+            let (piece, rest) = bytes.split_at(grant.bytes);
+            self.write_stored(offset, piece)?;
+            (offset, bytes) = (offset + piece.len() as u64, rest);
+        }
+        Ok(())
+    }
+
     /// Replaces fallocate: grows the file to `end` bytes by writing zeros, or leaves it as it was. Nothing else may extend the
     /// file meanwhile.
     fn extend_with_zeros(&self, end: u64) -> Result<(), DiskError> {
@@ -334,7 +368,7 @@ impl FileDisk {
         let [from, to] = [old, end].map(|at| at.next_multiple_of(DIRECT_ALIGNMENT as u64));
         let written = (from..to).step_by(ZEROS_BYTES).try_for_each(|offset| {
             let left = usize::try_from(to - offset).unwrap_or(ZEROS_BYTES);
-            self.write_at(offset, &zeros.as_slice()[..left.min(ZEROS_BYTES)])
+            self.write_stored(offset, &zeros.as_slice()[..left.min(ZEROS_BYTES)])
         });
         self.set_len(if written.is_ok() { end } else { old })?;
         written
@@ -355,8 +389,10 @@ impl Disk for FileDisk {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let memory = (buffer.as_ptr(), buffer.len());
-        self.transfer(offset, memory, |file| file.read_exact_at(buffer, offset))
+        self.cipher.read(offset, buffer, &|offset, buffer| {
+            let memory = (buffer.as_ptr(), buffer.len());
+            self.transfer(offset, memory, |file| file.read_exact_at(buffer, offset))
+        })
     }
 
     fn is_at_hand(&self, offset: u64, bytes: u64) -> bool {
@@ -368,8 +404,8 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let memory = (bytes.as_ptr(), bytes.len());
-        self.transfer(offset, memory, |file| file.write_all_at(bytes, offset))
+        let write = |stored: &[u8]| self.write_stored(offset, stored);
+        self.cipher.write(offset, bytes, &write)
     }
 
     fn writes_blocks_alone(&self) -> bool {
@@ -381,27 +417,21 @@ impl Disk for FileDisk {
     }
 
     fn write_synced(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let memory = (bytes.as_ptr(), bytes.len());
         self.pacer.on_commit(Instant::now(), bytes.len());
         if self.is_on_btrfs {
             // It commits its log tree twice for a direct write with RWF_DSYNC.
             self.write_at(offset, bytes)?;
             return self.sync_data();
         }
-        self.transfer(offset, memory, |file| write_through(file, offset, bytes))
+        self.cipher.write(offset, bytes, &|stored| {
+            let memory = (stored.as_ptr(), stored.len());
+            self.transfer(offset, memory, |file| write_through(file, offset, stored))
+        })
     }
 
-    fn write_behind(&self, mut offset: u64, mut bytes: &[u8]) -> Result<(), DiskError> {
-        while !bytes.is_empty() {
-            let grant = self.pacer.grant(Instant::now(), bytes.len());
-            if grant.pauses {
-                std::thread::sleep(write_pacer::PAUSE);
-            }
-            let (piece, rest) = bytes.split_at(grant.bytes);
-            self.write_at(offset, piece)?;
-            (offset, bytes) = (offset + piece.len() as u64, rest);
-        }
-        Ok(())
+    fn write_behind(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let write = |stored: &[u8]| self.write_paced(offset, stored);
+        self.cipher.write(offset, bytes, &write)
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), DiskError> {

@@ -48,8 +48,12 @@ pub use heap::{fit_heap, prepare_heap};
 pub use lock::{Lock, LockError, lock_data_dir, lock_data_dir_shared, lock_file};
 pub use memory_limit::{cgroup_memory_bytes, machine_memory_bytes};
 pub use net::{SocketListener, SocketNet, SocketReceiver, SocketSender};
+pub use polyfs_store::encryption::Key as DiskKey;
 pub use read_only::{ReadOnlyDir, ReadOnlyFile};
 pub use resolver::{avoidable_delays, wait_for_lookups};
 pub use runtime::TokioRuntime;
-pub use tls::{Credentials, CredentialsError, Token, new_secret};
+pub use tls::{
+    Credentials, CredentialsError, Token, load_disk_keys, new_secret, parse_disk_keys,
+    random_disk_key,
+};
 pub use xattr::set_xattr_at;

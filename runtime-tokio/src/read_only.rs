@@ -5,13 +5,14 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
+use polyfs_store::encryption::{FileCipher, StoreCipher};
 
 use crate::database_dir;
 use crate::errno::disk_error;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct ReadOnlyDir(PathBuf);
+pub struct ReadOnlyDir(PathBuf, Option<StoreCipher>);
 
 /// A file of a [`ReadOnlyDir`].
 #[derive(Debug)]
@@ -20,6 +21,7 @@ pub struct ReadOnlyFile {
     file: Option<File>,
     path: PathBuf,
     name: String,
+    cipher: FileCipher,
 }
 
 fn refuse<T>() -> Result<T, DiskError> {
@@ -32,7 +34,13 @@ impl ReadOnlyDir {
     /// The directory at `path`.
     #[must_use]
     pub fn new(path: &Path) -> Self {
-        Self(path.to_owned())
+        Self(path.to_owned(), None)
+    }
+
+    /// Decrypts the store's files.
+    #[must_use]
+    pub fn with_cipher(self, cipher: Option<StoreCipher>) -> Self {
+        Self(self.0, cipher)
     }
 
     fn path_of(&self, name: &str) -> PathBuf {
@@ -48,8 +56,12 @@ impl Dir for ReadOnlyDir {
         let path = self.path_of(name);
         let file = File::open(&path).map_err(|error| disk_error(&error, name, 0))?;
         let file = (!name.starts_with("data-")).then_some(file);
-        let name = name.to_owned();
-        Ok(ReadOnlyFile { file, path, name })
+        Ok(ReadOnlyFile {
+            file,
+            path,
+            name: name.to_owned(),
+            cipher: FileCipher::new(self.1.as_ref(), name),
+        })
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
@@ -78,6 +90,10 @@ impl Dir for ReadOnlyDir {
         refuse()
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.1.is_some()
+    }
+
     fn space(&self) -> Result<Space, DiskError> {
         refuse()
     }
@@ -90,11 +106,13 @@ impl Disk for ReadOnlyFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let read = match &self.file {
-            Some(file) => file.read_exact_at(buffer, offset),
-            None => File::open(&self.path).and_then(|file| file.read_exact_at(buffer, offset)),
-        };
-        read.map_err(|error| disk_error(&error, &self.name, offset))
+        self.cipher.read(offset, buffer, &|offset, buffer| {
+            let read = match &self.file {
+                Some(file) => file.read_exact_at(buffer, offset),
+                None => File::open(&self.path).and_then(|file| file.read_exact_at(buffer, offset)),
+            };
+            read.map_err(|error| disk_error(&error, &self.name, offset))
+        })
     }
 
     fn write_at(&self, _: u64, _: &[u8]) -> Result<(), DiskError> {

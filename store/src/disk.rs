@@ -108,6 +108,10 @@ pub trait Dir: Send + Sync + 'static {
     fn can_punch(&self) -> bool {
         true
     }
+    /// Whether the files with users' data are [encrypted](crate::encryption).
+    fn is_encrypted(&self) -> bool {
+        false
+    }
     /// The directory on another disk to which this one passes the log and the database, if any. It has its own space.
     fn database_dir(&self) -> Option<std::sync::Arc<Self>>
     where

@@ -7,6 +7,7 @@
 pub mod aligned;
 mod compat;
 pub mod disk;
+pub mod encryption;
 pub mod extent_ref;
 pub mod extents;
 pub mod memory;

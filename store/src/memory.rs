@@ -18,6 +18,7 @@ use self::pages::{Change, Pages};
 use crate::aligned::BLOCK_BYTES;
 pub use crate::compat::Dice;
 use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
+use crate::encryption::{FileCipher, StoreCipher};
 
 /// A small deterministic random number generator (splitmix64), for reproducible tests.
 #[derive(Clone, Debug)]
@@ -99,6 +100,7 @@ struct Machine {
     is_cache_cold: bool,
     power_lost: bool,
     cannot_punch: bool,
+    cipher: Option<StoreCipher>,
     seed: u64,
     /// Blocks with read errors, by file and block: the number of reads so far, and the reads that fail.
     worn: SortedMap<(u64, usize), (u32, Range<u32>)>,
@@ -116,6 +118,7 @@ pub struct MemoryDisk {
     machine: Arc<Mutex<Machine>>,
     file: u64,
     direct: bool,
+    cipher: FileCipher,
 }
 
 impl MemoryDir {
@@ -125,6 +128,11 @@ impl MemoryDir {
         let dir = Self::default();
         dir.lock().seed = seed;
         dir
+    }
+
+    /// Encrypts the files that are opened from now on, also after a restart.
+    pub fn encrypt(&self, cipher: StoreCipher) {
+        self.lock().cipher = Some(cipher);
     }
 
     /// How many changes and syncs there have been.
@@ -244,6 +252,7 @@ impl MemoryDir {
             capacity: machine.capacity,
             seed: rng.roll(),
             worn: machine.worn.clone(),
+            cipher: machine.cipher.clone(),
             ..Machine::default()
         };
         Self {
@@ -472,36 +481,14 @@ impl Disk for MemoryDisk {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         self.check_alignment(offset, buffer);
-        let mut machine = self.lock();
-        machine.alive()?;
-        machine.direct_read_bytes += if self.direct { buffer.len() } else { 0 };
-        let start = position(offset);
-        let first = (self.file, start / BLOCK_BYTES);
-        let end = (self.file, (start + buffer.len()).div_ceil(BLOCK_BYTES));
-        let mut fails = false;
-        for (_, (reads, failing)) in machine.worn.range_mut(first..end) {
-            fails |= failing.contains(reads);
-            *reads += 1;
-        }
-        if fails {
-            return Err(DiskError::Failed("input/output error".into()));
-        }
-        let image = &machine.files[&self.file].current;
-        if start + buffer.len() > position(image.len()) {
-            return Err(DiskError::UnexpectedEnd(offset));
-        }
-        image.read(offset, buffer);
-        Ok(())
+        let read = |offset, buffer: &mut [u8]| self.read_stored(offset, buffer);
+        self.cipher.read(offset, buffer, &read)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.check_alignment(offset, bytes);
-        *self.lock().bytes_written.entry(self.file).or_default() += bytes.len();
-        if !self.direct {
-            *self.lock().cached_writes.entry(self.file).or_default() += 1;
-        }
-        let change = Change::Write(offset, bytes.to_vec());
-        self.lock().change(self.file, change)
+        let write = |stored: &[u8]| self.write_stored(offset, stored);
+        self.cipher.write(offset, bytes, &write)
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
@@ -548,6 +535,40 @@ impl Disk for MemoryDisk {
 }
 
 impl MemoryDisk {
+    fn read_stored(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
+        self.check_alignment(offset, buffer);
+        let mut machine = self.lock();
+        machine.alive()?;
+        machine.direct_read_bytes += if self.direct { buffer.len() } else { 0 };
+        let start = position(offset);
+        let first = (self.file, start / BLOCK_BYTES);
+        let end = (self.file, (start + buffer.len()).div_ceil(BLOCK_BYTES));
+        let mut fails = false;
+        for (_, (reads, failing)) in machine.worn.range_mut(first..end) {
+            fails |= failing.contains(reads);
+            *reads += 1;
+        }
+        if fails {
+            return Err(DiskError::Failed("input/output error".into()));
+        }
+        let image = &machine.files[&self.file].current;
+        if start + buffer.len() > position(image.len()) {
+            return Err(DiskError::UnexpectedEnd(offset));
+        }
+        image.read(offset, buffer);
+        Ok(())
+    }
+
+    fn write_stored(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.check_alignment(offset, bytes);
+        *self.lock().bytes_written.entry(self.file).or_default() += bytes.len();
+        if !self.direct {
+            *self.lock().cached_writes.entry(self.file).or_default() += 1;
+        }
+        let change = Change::Write(offset, bytes.to_vec());
+        self.lock().change(self.file, change)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Machine> {
         self.machine
             .lock()
@@ -588,6 +609,7 @@ impl Dir for MemoryDir {
             machine: Arc::clone(&self.machine),
             file,
             direct: mode.direct,
+            cipher: FileCipher::new(machine.cipher.as_ref(), name),
         })
     }
 
@@ -624,6 +646,10 @@ impl Dir for MemoryDir {
         machine.names_durable = machine.names.clone();
         machine.names_pending.clear();
         Ok(())
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.lock().cipher.is_some()
     }
 
     fn can_punch(&self) -> bool {

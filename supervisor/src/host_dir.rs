@@ -56,6 +56,10 @@ pub enum Entry {
     Restarts,
     /// Since when the agent has followed edits of volume options, in milliseconds since the Unix epoch.
     OptionsSince,
+    /// The socket at which the agent serves the disk key.
+    DiskKey,
+    /// The disk cache of the mounts.
+    Cache,
 }
 
 /// The host directory, at the path where this process sees it.
@@ -92,6 +96,8 @@ impl HostDir {
             Entry::MaintenanceLock => "maintenance.lock",
             Entry::Recovery => "recovery",
             Entry::OptionsSince => "options-since",
+            Entry::DiskKey => "disk-key.sock",
+            Entry::Cache => "cache",
             Entry::PluginLock => "plugin.lock",
             Entry::Restarts => "restarts.json",
         })

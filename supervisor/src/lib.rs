@@ -7,6 +7,7 @@
 pub mod agent;
 pub mod cgroup;
 pub mod command;
+pub mod disk_key;
 pub mod health;
 pub mod host_dir;
 pub mod host_disks;

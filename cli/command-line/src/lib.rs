@@ -79,6 +79,8 @@ pub struct Invocation {
     pub log: Option<String>,
     #[command(flatten)]
     pub credentials: CredentialOptions,
+    #[command(flatten)]
+    pub disk_key: security_options::DiskKeyOptions,
     #[command(subcommand)]
     pub command: Command,
 }

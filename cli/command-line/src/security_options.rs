@@ -35,9 +35,32 @@ pub struct CredentialOptions {
     pub allow_plaintext: bool,
 }
 
+// Flags of every command.
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct DiskKeyOptions {
+    /// Encrypt a new node's data directory, and open an encrypted one, with the key in this file; see `polyfs secret new`.
+    /// To change the key, put the new one on the first line and the old one on the second.
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Security",
+        value_name = "FILE",
+        env = "POLYFS_DISK_KEY_FILE",
+        hide_env_values = true
+    )]
+    pub disk_key_file: Option<PathBuf>,
+    /// While migrating to --disk-key-file, also start on data directories that are not encrypted.
+    #[arg(long, global = true, hide_short_help = true, help_heading = "Security", env = "POLYFS_ALLOW_PLAIN_DISKS", value_parser = BoolishValueParser::new())]
+    pub allow_plain_disks: bool,
+    /// An agent changes this with the key, so that the supervisor restarts the node.
+    #[arg(long, global = true, hide = true)]
+    disk_key_id: Option<String>,
+}
+
 #[derive(Subcommand, Debug)]
 pub enum SecretCommand {
-    /// Print a new random cluster secret. Save it in a file, and pass that to every command with --secret-file.
+    /// Print a new random cluster secret or disk key. Save it in a file, and pass that with --secret-file or --disk-key-file.
     New,
 }
 

@@ -8,6 +8,7 @@ use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
+use crate::disk_key;
 use crate::docker::{maintenance, recover, report};
 
 pub(crate) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
@@ -57,6 +58,14 @@ fn config(options: Agent) -> agent::Config {
             .as_deref()
             .map(crate::data_disk::database_flag),
     );
-    config.mount_flags = mount_flags(options.timeout, options.cache_size, HOST_DIR);
+    config.disk_key = disk_key::of_agent();
+    config.node_flags.extend(
+        config
+            .disk_key
+            .iter()
+            .flat_map(|it| it.node_flags(HOST_DIR)),
+    );
+    let cache_size = disk_key::allowed_cache(options.cache_size);
+    config.mount_flags = mount_flags(options.timeout, cache_size, HOST_DIR);
     config
 }

@@ -18,6 +18,7 @@ mod console;
 mod credentials;
 mod data_dir;
 mod data_disk;
+mod disk_key;
 mod disks;
 mod docker;
 mod doctor;
@@ -146,6 +147,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         tags::install(tags, &invocation.command)?;
     }
     credentials::install(&invocation)?;
+    disk_key::install(&invocation)?;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, node::run)?,

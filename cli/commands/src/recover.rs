@@ -17,7 +17,7 @@ use polyfs_command_line::recovery_options::Recover as Options;
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, Inventory, Loss, Plan, Proposal, Survivors};
-use polyfs_runtime_tokio::{TokioDir, TokioRuntime, database_dir, lock_data_dir};
+use polyfs_runtime_tokio::{TokioRuntime, database_dir, lock_data_dir};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::messages::List;
@@ -103,7 +103,7 @@ pub(crate) fn rebuild(
     }
     let dirs = paths
         .iter()
-        .map(|path| TokioDir::open_stopped(path).map(Arc::new));
+        .map(|path| offline::open_for_changes(path).map(Arc::new));
     let bar = progress::start("rebuilding", "{percent}% {elapsed}", reporter.is_json());
     offline::apply_recovery(
         &dirs.collect::<Result<Vec<_>, _>>()?,

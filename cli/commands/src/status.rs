@@ -37,6 +37,7 @@ use crate::mount_health::Mounts;
 use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;
+use crate::tags::ENCRYPTED;
 use crate::tolerance::{self, ToleranceReport};
 use crate::volume::recreated::Recreated;
 use crate::{cluster, volume};
@@ -268,6 +269,7 @@ impl Observation {
             row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
             row.installation = row.id.and_then(|id| self.hosts.installation_name(id));
             row.tags = row.id.and_then(|id| self.placement.tags(id));
+            row.encrypted = row.tags.as_ref().map(|it| it.contains(ENCRYPTED));
             row.copy_only = row.id.and_then(|id| self.placement.is_copy_only(id));
             row.shards = row.id.and_then(|id| self.blocks.shards_on(id));
         }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use polyfs_cli_support::progress;
 use polyfs_command_line::NODES_MAX;
 use polyfs_connect::open_files;
+use polyfs_daemon::encryption::{self, KeyError};
 use polyfs_daemon::offline::NodeImage;
 use polyfs_runtime_tokio::database_dir::{self, DatabaseDirError};
 use polyfs_runtime_tokio::{Lock, lock_data_dir_shared};
@@ -35,6 +36,12 @@ pub(crate) fn directories(named: &[PathBuf]) -> anyhow::Result<BTreeSet<PathBuf>
             path.display()
         );
         for store in &stores {
+            // Other errors recur when the directory is read.
+            if let Err(error) = encryption::unlock(store)
+                && !matches!(error, KeyError::Disk(_))
+            {
+                return Err(error).with_context(|| cannot_read(store));
+            }
             match database_dir::check(store) {
                 // Salvage verifies each page that it reads.
                 Err(error @ DatabaseDirError::OlderCopy(_)) => {

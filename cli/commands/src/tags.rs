@@ -6,11 +6,16 @@ use std::sync::OnceLock;
 use polyfs_cli_support::output::usage;
 use polyfs_command_line::policy_flags::TagList;
 use polyfs_command_line::{Command, Node};
+use polyfs_daemon::encryption;
 use polyfs_daemon::node::RunningNode;
 use polyfs_runtime_tokio::disk_kind;
+use polyfs_schema::placement::TAGS_MAX;
 use polyfs_supervisor::host_disks::{HOST_ROOT, host_path, resolve};
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::tags::TagRules;
+
+/// The tag of a node that PolyFS encrypts. Operators may give it to nodes that are encrypted in another way.
+pub(crate) const ENCRYPTED: &str = "encrypted";
 
 static GIVEN: OnceLock<(String, TagRules)> = OnceLock::new();
 
@@ -43,7 +48,10 @@ pub(crate) fn node_flag() -> Option<String> {
 /// Sends the tags of the node in `data` to the master, in the background.
 pub(crate) fn report(node: &dyn RunningNode, data: &Path) {
     let (_, rules) = GIVEN.get_or_init(Default::default);
-    let tags = rules.of_disk(&|dir| is_below(data, dir), disk_kind(data));
+    let mut tags = rules.of_disk(&|dir| is_below(data, dir), disk_kind(data));
+    if tags.len() < TAGS_MAX && encryption::is_encrypted(data).is_ok_and(|it| it) {
+        tags.insert(ENCRYPTED.into());
+    }
     tracing::info!(?tags, "tags of the node");
     node.handle().report_tags(tags);
 }

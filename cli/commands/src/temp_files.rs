@@ -1,11 +1,13 @@
-//! The temporary files of fsck, `recover` and salvage. They have no names, so nothing is left after a crash.
+//! The temporary files of fsck, `recover` and salvage. They have no names, so nothing is left after a crash. Each is
+//! encrypted with a throwaway key, because its blocks stay on the disk.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_region::spill::{Scratch, ScratchFile};
+use polyfs_runtime_tokio::{DiskKey, random_disk_key};
 use polyfs_schema::kv::KvError;
 
 /// The memory of each map. About six are in use at a time.
@@ -39,6 +41,8 @@ fn create(dir: &Path) -> Result<Box<dyn ScratchFile>, KvError> {
     Ok(Box::new(TempFile {
         file,
         dir: dir.to_owned(),
+        key: random_disk_key(),
+        len: 0,
     }))
 }
 
@@ -52,17 +56,24 @@ fn failure(dir: &Path, error: &io::Error) -> KvError {
 struct TempFile {
     file: File,
     dir: PathBuf,
+    key: DiskKey,
+    len: u64,
 }
 
 impl ScratchFile for TempFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), KvError> {
-        let written = self.file.write_all(bytes);
+        let mut bytes = bytes.to_vec();
+        self.key.apply_stream(self.len, &mut bytes);
+        let written = self.file.write_all_at(&bytes, self.len);
+        self.len += bytes.len() as u64;
         written.map_err(|error| failure(&self.dir, &error))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), KvError> {
         let read = self.file.read_exact_at(buffer, offset);
-        read.map_err(|error| failure(&self.dir, &error))
+        read.map_err(|error| failure(&self.dir, &error))?;
+        self.key.apply_stream(offset, buffer);
+        Ok(())
     }
 }
 
@@ -142,6 +153,23 @@ mod tests {
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
         let missing = create(&dir.path().join("missing"));
         assert!(missing.is_err_and(|it| it.to_string().contains("set TMPDIR")));
+    }
+
+    #[test]
+    fn a_temporary_file_holds_no_plain_bytes() {
+        let (file, name) = (tempfile::tempfile().unwrap(), b"payroll.ods");
+        let (mut stored, mut read) = ([0; 22], [0; 11]);
+        let mut temporary = TempFile {
+            file,
+            dir: PathBuf::new(),
+            key: random_disk_key(),
+            len: 0,
+        };
+        (0..2).for_each(|_| temporary.append(name).unwrap());
+        temporary.read(11, &mut read).unwrap();
+        assert_eq!(&read, name);
+        temporary.file.read_exact_at(&mut stored, 0).unwrap();
+        assert!(stored[..11] != *name && stored[..11] != stored[11..]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 mod credentials;
+pub mod encryption;
 pub mod handle;
 pub mod node;
 pub mod offline;

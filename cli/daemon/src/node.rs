@@ -22,7 +22,7 @@ use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
 use crate::handle::{self, NodeHandle};
-use crate::{credentials, sizing};
+use crate::{credentials, encryption, sizing};
 
 type TokioListener = <<TokioRuntime as polyfs_net::Runtime>::Net as Net>::Listener;
 
@@ -172,8 +172,10 @@ impl Opened {
             None => bound,
         };
         let context = || format!("the data directory {}", data.display());
+        let cipher = encryption::unlock_for_node(data).with_context(context)?;
         if let Some(parent) = database {
-            attach_database(runtime, data, parent).with_context(context)?;
+            let dir = TokioDir::open(data)?.with_cipher(cipher.clone());
+            attach_database(runtime, &dir, data, parent).with_context(context)?;
         }
         let lock = lock.with_database_of(data)?;
         database_dir::begin_run(data).with_context(context)?;
@@ -181,7 +183,7 @@ impl Opened {
         let log_space = dir.database_dir().as_deref().unwrap_or(&dir).space();
         let mut config = sizing::store_config(log_space.with_context(context)?.total);
         config.fit(memory);
-        let dir = Arc::new(dir);
+        let dir = Arc::new(dir.with_cipher(cipher));
         let mut store = Store::open(runtime, Arc::clone(&dir), config)
             .await
             .with_context(|| describe(data))?;
@@ -318,13 +320,18 @@ impl Running {
     }
 }
 
-fn attach_database(runtime: &TokioRuntime, data: &Path, parent: &Path) -> anyhow::Result<()> {
+fn attach_database(
+    runtime: &TokioRuntime,
+    dir: &TokioDir,
+    data: &Path,
+    parent: &Path,
+) -> anyhow::Result<()> {
     let is_used = data.join(STATE_FILE).exists() || database_dir::linked(data).is_some();
     if is_used && !data.join("identity").exists() {
         return Err(StoreOpenError::Missing { file: "identity" }.into());
     }
     let draw = StoreId(u128::from(runtime.random()) << 64 | u128::from(runtime.random()));
-    let store = identity::store_id(&TokioDir::open(data)?, draw).map_err(StoreOpenError::from)?;
+    let store = identity::store_id(dir, draw).map_err(StoreOpenError::from)?;
     Ok(database_dir::attach(data, parent, store)?)
 }
 

@@ -15,6 +15,10 @@ pub use polyfs_server::offline::rebuild::{plan_with_shards, propose, propose_spi
 use polyfs_server::offline::salvage::Salvage;
 pub use polyfs_server::offline::salvage::Sink;
 use polyfs_server::offline::{Image, held_shards, rebuild};
+use polyfs_store::disk::DiskError;
+use polyfs_store::encryption::StoreCipher;
+
+use crate::encryption;
 
 /// The content of a stopped node's data directory.
 pub struct NodeImage(Image<ReadOnlyFile>);
@@ -23,7 +27,7 @@ impl NodeImage {
     /// Reads the directory at `path` without changing it.
     #[inline(never)]
     pub fn open(path: &Path) -> Result<Self, OfflineError> {
-        Image::open(&ReadOnlyDir::new(path), &StoreConfig::default()).map(Self)
+        Image::open(&read_only(path)?, &StoreConfig::default()).map(Self)
     }
 
     /// Lists the node's replicas for a recovery, and adds its shards to `shards`.
@@ -46,6 +50,21 @@ impl NodeImage {
     ) -> Result<(), OfflineError> {
         rebuild::add_survivor(survivors, &self.0, progress)
     }
+}
+
+fn read_only(path: &Path) -> Result<ReadOnlyDir, DiskError> {
+    Ok(ReadOnlyDir::new(path).with_cipher(unlock(path)?))
+}
+
+/// Opens a stopped node's directories, with this process's disk keys if they are encrypted.
+#[inline(never)]
+pub fn open_for_changes(path: &Path) -> Result<TokioDir, DiskError> {
+    let cipher = unlock(path)?;
+    Ok(TokioDir::open_stopped(path)?.with_cipher(cipher))
+}
+
+fn unlock(path: &Path) -> Result<Option<StoreCipher>, DiskError> {
+    encryption::unlock(path).map_err(|error| DiskError::Failed(error.to_string()))
 }
 
 /// Whether the node in the directory at `path` has joined a cluster. This needs no lock.
@@ -95,8 +114,8 @@ pub fn salvage(
 /// The plan of a recovery that was interrupted in these directories.
 #[inline(never)]
 pub fn interrupted_recovery(paths: &BTreeSet<PathBuf>) -> Result<Option<Plan>, OfflineError> {
-    let dirs = paths.iter().map(|path| Arc::new(ReadOnlyDir::new(path)));
-    rebuild::interrupted(&dirs.collect::<Vec<_>>())
+    let dirs = paths.iter().map(|path| read_only(path).map(Arc::new));
+    rebuild::interrupted(&dirs.collect::<Result<Vec<_>, _>>()?)
 }
 
 /// Rebuilds `dirs` according to `plan`. `progress` receives the completed and the total number of steps.
@@ -113,7 +132,7 @@ pub fn apply_recovery(
 #[inline(never)]
 pub fn accept_log_loss(data: &Path) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
     Box::pin(async move {
-        let (runtime, dir) = (TokioRuntime::new(), Arc::new(TokioDir::open_stopped(data)?));
+        let (runtime, dir) = (TokioRuntime::new(), Arc::new(open_for_changes(data)?));
         Ok(Store::accept_log_loss(&runtime, dir, StoreConfig::default()).await?)
     })
 }

@@ -121,11 +121,20 @@ fn a_waiter_wakes_within_three_round_trips() {
 /// Opens the file again. The handle is for the calls with which a mount uses its lease.
 fn open(cluster: &mut Cluster, mount: usize, ino: Ino) -> File {
     let flags = OpenFlags::READ_WRITE;
-    (ino, opened(cluster.call_on(mount, Call::Open { ino, flags })))
+    (
+        ino,
+        opened(cluster.call_on(mount, Call::Open { ino, flags })),
+    )
 }
 
 /// Locks as the FUSE adapter does, which also waits for the lease. Then checks the previous holder's byte, and writes the next.
-fn finish_turn(cluster: &mut Cluster, mount: usize, file: File, locking: CallId, turn: u8) -> Instant {
+fn finish_turn(
+    cluster: &mut Cluster,
+    mount: usize,
+    file: File,
+    locking: CallId,
+    turn: u8,
+) -> Instant {
     let (ino, handle) = file;
     cluster.finish(locking).unwrap();
     let revalidate = Call::Revalidate { ino, handle };
@@ -148,7 +157,8 @@ fn slowest_handover(is_contended: bool) -> u128 {
     for turn in 1..10 {
         let mount = usize::from(turn % 2);
         let (holder, next) = (PROGRAMS[1 - mount], PROGRAMS[mount]);
-        let waiting = is_contended.then(|| start_lock(&mut cluster, ino, next, LockKind::Exclusive));
+        let waiting =
+            is_contended.then(|| start_lock(&mut cluster, ino, next, LockKind::Exclusive));
         cluster.pass_millis(10);
         let mut began = cluster.now.mono;
         unlock(&mut cluster, ino, holder);
@@ -182,7 +192,15 @@ fn a_waiter_that_is_overtaken_takes_the_lease_only_once() {
     for (turn, [(mount, owner), next]) in (1..).zip([[one, two], [two, one]].repeat(10)) {
         cluster.pass_millis(7);
         let (start, end) = (0, 9);
-        cluster.start_on(mount, Call::Unlock { ino, owner, start, end });
+        cluster.start_on(
+            mount,
+            Call::Unlock {
+                ino,
+                owner,
+                start,
+                end,
+            },
+        );
         let locking = start_lock(&mut cluster, ino, next, LockKind::Exclusive);
         finish_turn(&mut cluster, 0, file, locking, turn);
     }

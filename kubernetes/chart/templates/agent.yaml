@@ -29,6 +29,9 @@ spec:
             - {name: PATH, value: "/state:/bin"}
             - {name: POLYFS_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POLYFS_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            {{- if .Values.diskKeySecret }}
+            - {name: POLYFS_DISK_KEY_FILE, value: /run/disk-key/key}
+            {{- end }}
             {{- with include "polyfs.settings" . }}{{ trim . | nindent 12 }}{{ end }}
           securityContext: {privileged: true}
           resources: {{ toJson .Values.resources.agent }}
@@ -41,6 +44,12 @@ spec:
           volumeMounts:
             - {name: state, mountPath: /state, mountPropagation: HostToContainer}
             - {name: kubelet, mountPath: {{ clean .Values.kubeletDir }}, mountPropagation: Bidirectional}
+            {{- if .Values.diskKeySecret }}
+            - {name: disk-key, mountPath: /run/disk-key, readOnly: true}
+            {{- end }}
       volumes:
+        {{- with .Values.diskKeySecret }}
+        - {name: disk-key, secret: {secretName: {{ quote . }}, defaultMode: 256}}
+        {{- end }}
         - {name: state, hostPath: {path: {{ clean .Values.hostDir }}, type: DirectoryOrCreate}}
         - {name: kubelet, hostPath: {path: {{ clean .Values.kubeletDir }}, type: Directory}}

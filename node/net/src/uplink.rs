@@ -212,9 +212,8 @@ mod tests {
         let (uplink, now) = (Arc::new(Uplink::default()), Instant(0));
         let [earlier, light, copying] = ["10.8.0.1:1", "10.8.0.2:1", "10.8.0.3:1"]
             .map(|address| uplink.path_to(Peer::Mount, address, None));
-        let are_writers = || {
-            [&earlier, &light, &copying].map(|it| it.writer_match(now) == WriterMatch::Address)
-        };
+        let are_writers =
+            || [&earlier, &light, &copying].map(|it| it.writer_match(now) == WriterMatch::Address);
         (0..500).for_each(|_| earlier.note_write(now));
         for _ in 0..16 {
             light.note_write_of(now, 64 << 10);

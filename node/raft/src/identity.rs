@@ -1,7 +1,8 @@
 //! The identity file, which is written before a node sends anything (P1).
 //!
 //! It holds the store ID, the boot number and, after a join, the cluster and node IDs. Each start increments the boot
-//! number and syncs it.
+//! number and syncs it. In an encrypted store its version has the highest bit set, so that releases without encryption
+//! refuse the store as newer.
 
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
@@ -20,6 +21,8 @@ const DISOWNED: &str = "disowned";
 const FENCED: &str = "fenced";
 /// Present while `polyfs recover` changes the directory.
 pub const RECOVERY_PLAN: &str = "recovery-plan";
+/// Added to the version of an encrypted store's identity.
+const ENCRYPTED: u8 = 0x80;
 
 /// Why a store's identity cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -49,6 +52,14 @@ pub enum IdentityError {
     /// A recovery was interrupted.
     #[error("`polyfs recover` was interrupted on this data directory; run the same command again")]
     Recovering,
+    /// The store is encrypted, and its directory was opened without the key.
+    #[error("it is encrypted; pass its key with --disk-key-file FILE")]
+    Encrypted,
+    /// The store is plain, and its directory was opened with a key.
+    #[error(
+        "it has key slots, but is not encrypted; remove keyslot-0 and keyslot-1, which belong to another node"
+    )]
+    NotEncrypted,
 }
 
 impl From<DecodeError> for IdentityError {
@@ -68,6 +79,7 @@ pub fn start(
     dir: &impl Dir,
     draw: impl FnOnce() -> StoreId,
 ) -> Result<StoreIdentity, IdentityError> {
+    check_encryption(dir)?;
     let names = dir.list()?;
     if names.iter().any(|name| name == RECOVERY_PLAN) {
         return Err(IdentityError::Recovering);
@@ -127,7 +139,32 @@ pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
     let Some(bytes) = checksummed_file::read(dir, FILE)? else {
         return Ok(None);
     };
-    Ok(Some(Stored::from_stored(&bytes?)?))
+    let mut bytes = bytes?;
+    if let Some(version) = bytes.first_mut() {
+        *version &= !ENCRYPTED;
+    }
+    Ok(Some(Stored::from_stored(&bytes)?))
+}
+
+/// Whether the store is encrypted; `None` if its identity is missing or damaged.
+///
+/// # Errors
+/// When the disk fails.
+pub fn is_encrypted(dir: &impl Dir) -> Result<Option<bool>, DiskError> {
+    let record = checksummed_file::read(dir, FILE)?.and_then(Result::ok);
+    Ok(record.and_then(|it| Some(it.first()? & ENCRYPTED != 0)))
+}
+
+/// Checks that the directory was opened as the store was written. Otherwise every block would look damaged.
+///
+/// # Errors
+/// If it was not, or the disk fails.
+pub fn check_encryption(dir: &impl Dir) -> Result<(), IdentityError> {
+    match (is_encrypted(dir)?, dir.is_encrypted()) {
+        (Some(true), false) => Err(IdentityError::Encrypted),
+        (Some(false), true) => Err(IdentityError::NotEncrypted),
+        _ => Ok(()),
+    }
 }
 
 /// Writes the identity durably.
@@ -135,7 +172,11 @@ pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
 /// # Errors
 /// When the disk fails. The old identity then remains.
 pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityError> {
-    checksummed_file::write(dir, FILE, &identity.to_stored())?;
+    let mut record = identity.to_stored();
+    if dir.is_encrypted() {
+        record[0] |= ENCRYPTED;
+    }
+    checksummed_file::write(dir, FILE, &record)?;
     Ok(())
 }
 
@@ -150,6 +191,7 @@ pub fn disown(dir: &impl Dir) -> Result<(), DiskError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use polyfs_store::encryption::{Key, StoreCipher};
     use polyfs_store::memory::MemoryDir;
 
     /// P1: each start has a higher boot number, so after enough starts a restored store would pass for the current one.
@@ -161,6 +203,22 @@ mod tests {
         let dir = dir.restart(2);
         let started = start(&dir, || StoreId(78));
         assert_eq!(started, Err(IdentityError::Disowned));
+    }
+
+    #[test]
+    fn an_encrypted_store_does_not_start_without_its_key_or_in_an_earlier_release() {
+        let (dir, keyless) = (MemoryDir::new(1), MemoryDir::new(1));
+        dir.encrypt(StoreCipher::new(Key::new([1; 32])));
+        let identity = start(&dir, || StoreId(77)).expect("the disk works");
+        keyless.put_image(FILE, dir.image(FILE));
+        assert_eq!(
+            start(&keyless, || StoreId(78)),
+            Err(IdentityError::Encrypted)
+        );
+        assert_eq!(read(&keyless), Ok(Some(identity)));
+        let record = checksummed_file::read(&keyless, FILE).unwrap().unwrap();
+        let as_released = StoreIdentity::from_stored(&record.unwrap());
+        assert!(matches!(as_released, Err(DecodeError::Newer { .. })));
     }
 
     #[test]

@@ -84,6 +84,13 @@ impl Dir for SimDir {
         }
     }
 
+    fn is_encrypted(&self) -> bool {
+        match &self.0 {
+            Backend::Drive(dir) => dir.is_encrypted(),
+            Backend::Memory(dir) => dir.is_encrypted(),
+        }
+    }
+
     fn can_punch(&self) -> bool {
         match &self.0 {
             Backend::Drive(dir) => dir.can_punch(),

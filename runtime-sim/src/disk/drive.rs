@@ -115,6 +115,7 @@ impl Drive {
         SimDir::on_drive(DriveDir {
             shared: Arc::clone(&self.0),
             boot: media.boot,
+            cipher: context::disk_cipher(),
         })
     }
 

@@ -21,6 +21,7 @@ use std::task::Waker;
 
 use parking_lot::Mutex;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
+use polyfs_store::encryption::{FileCipher, StoreCipher};
 
 pub use dir::{SimDir, SimDisk};
 pub use drive::{DiskStats, Drive, Fails};
@@ -77,6 +78,7 @@ impl Shared {
 pub(crate) struct DriveDir {
     shared: Arc<Shared>,
     boot: u64,
+    cipher: Option<StoreCipher>,
 }
 
 /// One open file, of one boot.
@@ -89,6 +91,7 @@ pub(crate) struct DriveFile {
     is_cold: bool,
     /// It holds file data.
     is_data: bool,
+    cipher: FileCipher,
 }
 
 fn assert_plain(name: &str) {
@@ -113,6 +116,7 @@ impl Dir for DriveDir {
             direct: mode.direct,
             is_cold: name == "state.redb" && self.boot.is_multiple_of(2),
             is_data: name.starts_with("data-"),
+            cipher: FileCipher::new(self.cipher.as_ref(), name),
         })
     }
 
@@ -133,6 +137,10 @@ impl Dir for DriveDir {
     fn sync(&self) -> Result<(), DiskError> {
         self.shared.usage.lock().count(DiskOperation::Sync);
         self.shared.operate(self.boot, Media::sync_names)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.cipher.is_some()
     }
 
     fn space(&self) -> Result<Space, DiskError> {
@@ -184,13 +192,19 @@ impl Disk for DriveFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         self.assert_aligned(offset, buffer);
         self.count_if_data(DiskOperation::DataRead);
-        self.operate(|media, file| media.read(file, offset, buffer))
+        self.cipher.read(offset, buffer, &|offset, buffer| {
+            self.assert_aligned(offset, buffer);
+            self.operate(|media, file| media.read(file, offset, buffer))
+        })
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.assert_aligned(offset, bytes);
         self.count_if_data(DiskOperation::DataWrite);
-        self.operate(|media, file| media.write(file, offset, bytes))
+        self.cipher.write(offset, bytes, &|stored| {
+            self.assert_aligned(offset, stored);
+            self.operate(|media, file| media.write(file, offset, stored))
+        })
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {

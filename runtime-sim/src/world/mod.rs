@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use madsim::runtime::{Handle, Runtime};
 use parking_lot::Mutex;
+use polyfs_store::encryption::StoreCipher;
 
 pub use machine::Machine;
 pub use network::Network;
@@ -75,6 +76,7 @@ impl World {
         let _permit = Permit::acquire();
         let run = move || {
             context::reset();
+            context::encrypt_disks(seed % 3 == 2);
             let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
             let handle = runtime.handle().clone();
             runtime.block_on(async move {
@@ -105,6 +107,17 @@ impl World {
                 machines: Mutex::new(0),
             }),
         }
+    }
+
+    /// Sets whether the disks of this run are encrypted, before any machine starts. By default they are in every third seed.
+    pub fn encrypt_disks(&self, is_encrypted: bool) {
+        context::encrypt_disks(is_encrypted);
+    }
+
+    /// The cipher of this run's disks, if they are encrypted.
+    #[must_use]
+    pub fn disk_cipher(&self) -> Option<StoreCipher> {
+        context::disk_cipher()
     }
 
     /// A further world in this run, with the same time and trace but its own machines and network.

@@ -1,4 +1,4 @@
-//! Secret files and token files. No error quotes their content.
+//! Secret files, disk key files and token files. No error quotes their content.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use polyfs_schema::security::PublicKey;
+use polyfs_store::encryption::Key as DiskKey;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -28,7 +29,7 @@ pub enum CredentialsError {
     /// The file cannot be read, or its content is invalid.
     #[error("cannot use the {kind} file {}: {problem}", .path.display())]
     File {
-        /// "secret" or "token".
+        /// "secret", "token" or "disk-key".
         kind: &'static str,
         /// The file.
         path: PathBuf,
@@ -120,10 +121,39 @@ impl Token {
     }
 }
 
+/// The keys in a disk key file, the current one first. They have the form of secrets.
+///
+/// # Errors
+/// When the file cannot be read, or has no valid key.
+pub fn load_disk_keys(path: &Path) -> Result<Vec<DiskKey>, CredentialsError> {
+    load("disk-key", path, parse_disk_keys)
+}
+
+/// As [`load_disk_keys`], for the content of a file. The error is its cause and fix.
+///
+/// # Errors
+/// When it has no valid key.
+pub fn parse_disk_keys(bytes: &[u8]) -> Result<Vec<DiskKey>, &'static str> {
+    let text = text_of(bytes).ok_or("it is not text; create one with `polyfs secret new`")?;
+    let parse = |line| check_secret(line).map(DiskKey::from_text);
+    let keys: Vec<DiskKey> = lines(&text).map(parse).collect::<Result<_, _>>()?;
+    match keys.is_empty() {
+        true => Err("it is empty; create one with `polyfs secret new`"),
+        false => Ok(keys),
+    }
+}
+
+/// A key that exists only in this process's memory.
+#[must_use]
+pub fn random_disk_key() -> DiskKey {
+    DiskKey::new(*Key::random().seed)
+}
+
 /// The cluster keys of a secret file: one, or two during a rotation.
 pub(super) fn parse_secrets(bytes: &[u8]) -> Result<Vec<Key>, &'static str> {
     let text = text_of(bytes).ok_or("it is not text; create one with `polyfs secret new`")?;
-    let keys: Vec<Key> = lines(&text).map(parse_secret).collect::<Result<_, _>>()?;
+    let parse = |line| check_secret(line).map(Key::derive);
+    let keys: Vec<Key> = lines(&text).map(parse).collect::<Result<_, _>>()?;
     match keys.len() {
         0 => Err("it is empty; create one with `polyfs secret new`"),
         1 | 2 => Ok(keys),
@@ -131,7 +161,7 @@ pub(super) fn parse_secrets(bytes: &[u8]) -> Result<Vec<Key>, &'static str> {
     }
 }
 
-fn parse_secret(line: &str) -> Result<Key, &'static str> {
+fn check_secret(line: &str) -> Result<&str, &'static str> {
     let generated = line.strip_prefix(SECRET_PREFIX);
     if line.starts_with(TOKEN_PREFIX) {
         Err("it holds a token; pass it to `polyfs mount MOUNTPOINT --token-file FILE`")
@@ -144,7 +174,7 @@ fn parse_secret(line: &str) -> Result<Key, &'static str> {
             "a secret is at least 32 random ASCII characters without spaces; create one with `polyfs secret new`",
         )
     } else {
-        Ok(Key::derive(line))
+        Ok(line)
     }
 }
 

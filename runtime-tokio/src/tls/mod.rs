@@ -13,4 +13,6 @@ mod tests;
 
 pub(crate) use channel::{ALERT_RECORD, Channel, HANDSHAKE_RECORD, HandshakeError, TLS_REQUIRED};
 pub use credentials::Credentials;
-pub use files::{CredentialsError, Token, new_secret};
+pub use files::{
+    CredentialsError, Token, load_disk_keys, new_secret, parse_disk_keys, random_disk_key,
+};

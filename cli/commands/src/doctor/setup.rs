@@ -33,6 +33,7 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     }
     found.extend(facts.links.check(facts));
     plaintext(facts, &mut found);
+    found.extend(mixed_encryption(facts));
     found
 }
 
@@ -214,6 +215,27 @@ fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {
         return found.push(Check::Versions.ok(&format!("{each}; feature level {level}")));
     };
     found.push(problem.warning(text, Remedy::UpgradeNodes));
+}
+
+fn mixed_encryption(facts: &Facts) -> Option<Finding> {
+    let with = |encrypted| {
+        let rows = facts.status.nodes.iter();
+        Vec::from_iter(
+            rows.filter(|it| it.encrypted == Some(encrypted))
+                .filter_map(|it| it.id),
+        )
+    };
+    let (encrypted, plain) = (with(true), with(false));
+    let text = format!(
+        "only some disks are encrypted: those of {} are not",
+        list(&plain)
+    );
+    let fix = (
+        "Replace those nodes one at a time with empty ones that have a disk key; see docs/guides/encryption.md. To follow the progress:",
+        "polyfs status",
+    );
+    (!encrypted.is_empty() && !plain.is_empty())
+        .then(|| Problem::MixedEncryption.warning(text, fix))
 }
 
 fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {

@@ -78,6 +78,7 @@ pub(crate) struct NodeRow {
     zone: String,
     pub(super) tags: Option<Tags>,
     pub(crate) copy_only: Option<bool>,
+    pub(crate) encrypted: Option<bool>,
     state: &'static str,
     version: String,
     used_bytes: u64,
@@ -97,6 +98,7 @@ impl NodeRow {
             installation: None,
             tags: None,
             copy_only: None,
+            encrypted: None,
             zone: line.zone.clone(),
             state: state_name(line.state),
             version: line.version.clone(),
@@ -123,6 +125,7 @@ impl NodeRow {
         self.zone.clone_from(&earlier.zone);
         self.tags.clone_from(&earlier.tags);
         self.copy_only = earlier.copy_only;
+        self.encrypted = earlier.encrypted;
         self.version.clone_from(&earlier.version);
         self.used_bytes = earlier.used_bytes;
         self.capacity_bytes = earlier.capacity_bytes;

@@ -45,6 +45,7 @@ pub(super) enum Feature {
     Courtesy,
     Copies,
     CopyOnlyNodes,
+    Encryption,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -88,6 +89,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Courtesy, 30),
     (Feature::Copies, 30),
     (Feature::CopyOnlyNodes, 30),
+    (Feature::Encryption, 35),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.

@@ -110,6 +110,7 @@ pub(super) fn run_script(
         };
         let summary = format!("{} nodes, {features:?}", plan.nodes);
         tracing::info!("seed {seed}: {summary}");
+        world.encrypt_disks(features.contains(&Feature::Encryption));
         let bed = Testbed::form(world.clone(), plan, GUESTS).await;
         let mut workload = Workload::new(Rc::new(Cluster::new(bed, features, theirs)));
         let phases = Box::pin(async {

@@ -85,6 +85,7 @@ impl<K: Disk> Image<K> {
         if !dir.list()?.iter().any(|name| name == STATE_FILE) {
             return Err(OfflineError::NoStore("state.redb is missing"));
         }
+        identity::check_encryption(dir)?;
         let dir = Arc::new(OverlayDir::new(dir)?);
         let identity = match identity::read(&*dir) {
             Err(IdentityError::Damaged(_)) => None,

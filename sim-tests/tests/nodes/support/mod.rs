@@ -71,9 +71,13 @@ pub(crate) fn set_poll_micros(micros: u64) {
     WORLD.with_borrow(|world| world.as_ref().expect("a test runs").set_poll_micros(micros));
 }
 
-/// An empty disk.
+/// An empty disk, which is encrypted if those of the simulation are.
 pub(crate) fn disk(seed: u64) -> MemoryDir {
-    MemoryDir::new(seed)
+    let disk = MemoryDir::new(seed);
+    if let Some(cipher) = WORLD.with_borrow(|world| world.as_ref()?.disk_cipher()) {
+        disk.encrypt(cipher);
+    }
+    disk
 }
 
 /// Cuts the power of a disk, and returns what the next start finds.

@@ -14,6 +14,7 @@ use polyfs_seeds::Sweep;
 use super::toy_log::{Op, ToyLog};
 use super::{CONFIG, start};
 use crate::disk::DiskError;
+use crate::encryption::tests::maybe_encrypted;
 use crate::extents::LogPins;
 use crate::memory::{MemoryDir, Rng};
 use crate::overlay::OverlayDir;
@@ -582,7 +583,7 @@ impl World {
 
 fn run(seed: u64) -> World {
     let mut world = World::new(seed);
-    let mut dir = MemoryDir::new(seed);
+    let mut dir = maybe_encrypted(seed);
     for _ in 0..5 {
         if world.rng.below(3) > 0 {
             dir.cut_power_after(1 + world.rng.below(300));
@@ -617,7 +618,7 @@ fn a_power_cut_at_each_boundary_of_one_boot_is_survived() {
         let mut cut_after = 1;
         loop {
             let mut world = World::new(seed);
-            let dir = MemoryDir::new(seed);
+            let dir = maybe_encrypted(seed);
             dir.cut_power_after(cut_after);
             let end = world.live(&dir);
             let dir = dir.restart(cut_after);

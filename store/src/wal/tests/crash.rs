@@ -1,5 +1,6 @@
 //! Power cuts at any write or sync, many seeds, against the model.
 
+use crate::encryption::tests::maybe_encrypted;
 use polyfs_seeds::Sweep;
 
 use super::*;
@@ -14,7 +15,7 @@ fn run(seed: u64) -> [u64; 4] {
         // full: where one batch may fill a segment, the last one is too small a reserve.
         (config.segment_bytes, config.segments_max) = (16 << 10, 1000);
     }
-    let mut dir = MemoryDir::new(seed);
+    let mut dir = maybe_encrypted(seed);
     create(&dir, &config, LIFE).unwrap();
     let mut model = Model::default();
     let mut counts = [0; 4];
@@ -127,7 +128,7 @@ fn a_failed_sync_poisons_the_log_and_loses_no_acknowledged_record() {
 #[test]
 fn an_interrupted_creation_leaves_no_log_or_an_empty_one() {
     for seed in 0..200 {
-        let dir = MemoryDir::new(seed);
+        let dir = maybe_encrypted(seed);
         dir.cut_power_after(1 + seed % 20);
         let made = create(&dir, &small(), LIFE).is_ok();
         let dir = dir.restart(seed);
