@@ -23,12 +23,13 @@ use polyfs_schema::vfs::{Call, CopySource, Reply, SeekWhat};
 
 use crate::calls::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
 use crate::context::Context;
+use crate::events::script;
 use crate::handlers::allocate::Allocation;
 use crate::handlers::copy::RangeCopy;
 use crate::handlers::export::HandleLookup;
 use crate::handlers::writes::Write;
 use crate::handlers::{
-    attributes, directories, fill, lookup, names, opens, reads, snapshots, xattrs,
+    attributes, directories, fill, lookup, names, opens, reads, replays, snapshots, xattrs,
 };
 use crate::notify::barrier::Barrier;
 use crate::process::caller::Caller;
@@ -72,6 +73,14 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if self.cx.is_replay(request)
+            && let Some(scripted) = self.cx.events.script.find(parent, name.as_bytes())
+        {
+            return replays::lookup(&self.cx, request.into(), scripted, reply);
+        }
+        if script::dummy_kind(parent).is_some() {
+            return reply.error(Errno::ESTALE);
+        }
         if name.len() > NAME_BYTES_MAX {
             return reply.error(Errno::ENAMETOOLONG);
         }
@@ -94,6 +103,7 @@ impl Filesystem for Adapter {
             return;
         }
         self.cx.known.forgotten(ino);
+        self.cx.events.told.forget(ino);
         self.cx
             .pages
             .handle(self.cx.numbers.ino(ino), Event::Forgotten);
@@ -101,6 +111,12 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        if let Some(kind) = script::dummy_kind(ino) {
+            return replays::getattr(self.cx.is_replay(request), ino, kind, reply);
+        }
+        if self.cx.is_replay(request) {
+            self.cx.events.script.note_getattr(ino);
+        }
         if snapshots::contains(ino) {
             return snapshots::getattr(&self.cx, request.into(), ino, reply);
         }
@@ -180,6 +196,14 @@ impl Filesystem for Adapter {
         if snapshots::contains(ino) {
             return reply.error(Errno::EROFS);
         }
+        if self.cx.is_replay(request) {
+            return attributes::set_unchanged(
+                &self.cx,
+                request.into(),
+                self.cx.numbers.ino(ino),
+                reply,
+            );
+        }
         let set = SetAttr {
             mode: mode.map(convert::permissions),
             uid,
@@ -213,6 +237,9 @@ impl Filesystem for Adapter {
         creator: Owner,
         reply: ReplyEntry,
     ) {
+        if self.cx.is_replay(request) {
+            return replays::make(&self.cx, parent, name, FileKind::Regular, reply);
+        }
         let Some(kind) = convert::kind_of_mode(mode) else {
             return reply.error(Errno::EINVAL);
         };
@@ -234,6 +261,9 @@ impl Filesystem for Adapter {
         creator: Owner,
         reply: ReplyEntry,
     ) {
+        if self.cx.is_replay(request) {
+            return replays::make(&self.cx, parent, name, FileKind::Directory, reply);
+        }
         let mode = convert::permissions(mode);
         let caller = Caller::from(request).with_umask(umask);
         names::make(
@@ -247,11 +277,17 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        if self.cx.is_replay(request) {
+            return replays::remove(&self.cx, parent, name, reply);
+        }
         let (dir, name) = (self.cx.numbers.ino(parent), name.as_bytes().to_vec());
         self.cx.empty(request, Call::Unlink { dir, name }, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        if self.cx.is_replay(request) {
+            return replays::remove(&self.cx, parent, name, reply);
+        }
         names::remove_dir(&self.cx, request, (parent, name.to_owned()), reply);
     }
 
@@ -283,6 +319,9 @@ impl Filesystem for Adapter {
         creator: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        if self.cx.is_replay(request) {
+            return replays::rename(&self.cx, (parent, name), (newparent, newname), reply);
+        }
         let Some(mode) = convert::rename_mode(flags, creator) else {
             return reply.error(Errno::EINVAL);
         };
@@ -298,6 +337,7 @@ impl Filesystem for Adapter {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
+        self.cx.events.told.forget(ino);
         let (ino, to_dir) = (self.cx.numbers.ino(ino), self.cx.numbers.ino(newparent));
         names::link(
             &self.cx,
@@ -321,6 +361,9 @@ impl Filesystem for Adapter {
     ) {
         if snapshots::contains(ino) {
             return snapshots::open(&self.cx, request.into(), ino, flags.0, reply);
+        }
+        if self.cx.is_replay(request) {
+            return replays::open(reply);
         }
         let ino = self.cx.numbers.ino(ino);
         opens::open(&self.cx, request, ino, flags.0, kill_suid_gid, reply);
@@ -431,6 +474,9 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        if fh == script::HANDLE {
+            return reply.ok();
+        }
         self.cx.known.named(ino);
         self.cx.locks.flushed((ino, fh), lock_owner);
         let ino = self.cx.numbers.ino(ino);
@@ -455,7 +501,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        if snapshots::contains(ino) {
+        if snapshots::contains(ino) || fh == script::HANDLE {
             return reply.ok();
         }
         self.cx

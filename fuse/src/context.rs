@@ -20,6 +20,7 @@ use crate::caches::page_cache::PageCache;
 use crate::caches::placeholders::Placeholders;
 use crate::calls::requests::Requests;
 use crate::calls::syncfs::MountSync;
+use crate::events::{Events, script};
 use crate::locking::locks::Locks;
 use crate::notify::invalidator::Invalidator;
 use crate::process::caller::Caller;
@@ -37,6 +38,7 @@ pub(crate) struct Context {
     pub(crate) dirs: Arc<DirectoryCache>,
     pub(crate) locks: Arc<Locks>,
     pub(crate) mount_sync: MountSync,
+    pub(crate) events: Arc<Events>,
     /// Inodes that the kernel has named in a request, and not forgotten since.
     pub(crate) known: InodeSet,
     /// Non-directories that LOOKUP has found. FORGET removes none, because it may arrive after a later LOOKUP.
@@ -68,6 +70,7 @@ impl Context {
             }),
             locks: Locks::new(client.clone(), calls(), Arc::clone(&pages), numbers),
             mount_sync: MountSync::new(client.clone(), calls()),
+            events: Events::new(client.clone(), calls(), numbers),
             numbers,
             requests,
             invalidator,
@@ -93,6 +96,11 @@ impl Context {
         *self.features.get().expect("INIT is the first request")
     }
 
+    /// Whether the request repeats another mount's change, and must get a scripted reply.
+    pub(crate) fn is_replay(&self, request: &Request) -> bool {
+        self.requests.replayers.is_own(request.pid())
+    }
+
     /// The caller of a request that changes content. `unprivileged` is the kernel's mark.
     pub(crate) fn writer(&self, request: &Request, unprivileged: bool) -> Caller {
         let is_privileged = self.features().marks_unprivileged || request.uid() == Some(0);
@@ -107,6 +115,11 @@ impl Context {
         call: Call,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
+        // fanotify(7) passes a dummy inode on to its listeners.
+        if subject(&call).is_some_and(|ino| script::dummy_kind(self.numbers.number(ino)).is_some())
+        {
+            return done(Err(FsError::Stale));
+        }
         let subject = subject(&call).map(|ino| (self.numbers.number(ino), Arc::clone(&self.files)));
         let done = move |outcome: Outcome| match (outcome, subject) {
             (Err(FsError::NotFound), Some((file, files))) if files.contains(file) => {

@@ -7,6 +7,7 @@
 //! | `worker`, `briefcase`, `session` | starting and ending a mount |
 //! | `adapter`, `readers` | receiving requests |
 //! | `handlers`, `context` | a request from its arrival to its reply |
+//! | `events` | inotify events for other mounts' changes |
 //! | `locking` | file locks |
 //! | `caches` | what the kernel may cache; drives the state machines of `core` |
 //! | `notify` | notifications to the kernel |
@@ -19,6 +20,7 @@ mod briefcase;
 mod caches;
 mod calls;
 mod context;
+mod events;
 mod handlers;
 mod locking;
 mod mount;

@@ -13,6 +13,7 @@ use polyfs_schema::place::Ino;
 use crate::adapter::Adapter;
 use crate::calls::requests::Requests;
 use crate::context::Context;
+use crate::events::Events;
 use crate::mount::abort_on_exit::AbortOnExit;
 use crate::mount::flags::MountFlags;
 use crate::mount::mountpoint::{self, MountError};
@@ -43,6 +44,7 @@ pub struct Mounted {
     _abort_on_exit: Option<AbortOnExit>,
     client: ClientHandle,
     requests: Arc<Requests>,
+    events: Arc<Events>,
 }
 
 impl Mounted {
@@ -79,6 +81,7 @@ impl Mounted {
         let notifier = Notifier::new(session.notifier(), descriptor, None).map_err(failed)?;
         connect(&cx, &mounted, &notifier).map_err(failed)?;
         raise_read_ahead(&path);
+        cx.events.start_and_wait();
         Ok(mounted)
     }
 
@@ -97,6 +100,7 @@ impl Mounted {
             _abort_on_exit: None,
             client: cx.client.clone(),
             requests: Arc::clone(&cx.requests),
+            events: Arc::clone(&cx.events),
         }
     }
 
@@ -146,6 +150,7 @@ impl Mounted {
     /// # Errors
     /// When the kernel does not let go.
     pub fn unmount(self) -> Result<(), MountError> {
+        self.events.stop();
         let detached = !self.is_there()
             || matches!(
                 mountpoint::release(&self.path, false),
@@ -177,6 +182,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
+        self.events.stop();
         if self.is_there()
             && let Err(error) = mountpoint::release(&self.path, true)
         {
@@ -191,7 +197,9 @@ pub(crate) fn connect(cx: &Context, mounted: &Mounted, notifier: &Notifier) -> i
     cx.client
         .set_mount_point(path.as_os_str().as_encoded_bytes());
     cx.invalidator.start(notifier)?;
-    cx.pages.start(OwnMount { path, device });
+    let own = OwnMount { path, device };
+    cx.events.connect(notifier.clone(), own.clone());
+    cx.pages.start(own);
     let (notifier, numbers) = (notifier.clone(), cx.numbers);
     let drop_attr = move |ino| notifier.drop_attributes(numbers.number(ino));
     cx.client.on_drop_attr(Box::new(drop_attr));

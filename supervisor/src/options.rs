@@ -8,13 +8,14 @@ use anyhow::{Result, bail, ensure};
 pub const EXCLUSIVE: &str = "exclusive";
 const SNAPSHOT_DIR: &str = "snapshot-dir";
 const LOCAL: &str = "local";
+const NOTIFY: &str = "notify";
 /// The option that stands for several others.
 pub const PRESET: &str = "for";
 /// What the preset `database` stands for. Options that are given override these.
 pub const DATABASE: [(&str, &str); 3] =
     [(EXCLUSIVE, "true"), (LOCAL, "true"), ("timeout", "never")];
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 16] = [
+const OPTIONS: [&str; 17] = [
     "size",
     "files",
     "uid",
@@ -30,6 +31,7 @@ const OPTIONS: [&str; 16] = [
     "disks",
     LOCAL,
     "timeout",
+    NOTIFY,
     PRESET,
 ];
 /// The option that names a volume or snapshot to clone.
@@ -107,7 +109,9 @@ fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
         let key = key.replace('_', "-");
         // `-o exclusive` has an empty value.
         Ok(
-            match [EXCLUSIVE, SNAPSHOT_DIR, LOCAL].contains(&key.as_str()) && value.is_empty() {
+            match [EXCLUSIVE, SNAPSHOT_DIR, LOCAL, NOTIFY].contains(&key.as_str())
+                && value.is_empty()
+            {
                 true => format!("--{key}"),
                 false => format!("--{key}={value}"),
             },

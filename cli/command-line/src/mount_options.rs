@@ -19,12 +19,20 @@ pub struct MountOptions {
     /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
     #[arg(long)]
     sync_on_close: bool,
+    /// Raise inotify events for the changes of other mounts, whatever the volume's option.
+    #[arg(long)]
+    notify: bool,
 }
 
 impl MountOptions {
     /// `None` leaves it to the volume.
     pub const fn timeout(self) -> Option<Timeout> {
         self.timeout.0
+    }
+
+    /// Whether the mount raises events for other mounts' changes, whatever the volume's option.
+    pub const fn notify(self) -> bool {
+        self.notify
     }
 
     /// Whether `close()` waits until the file is durable.

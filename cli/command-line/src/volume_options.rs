@@ -227,6 +227,9 @@ pub struct Modes {
     /// own --timeout overrides it.
     #[arg(long, value_name = "DURATION|never", allow_hyphen_values = true, value_parser = timeout)]
     timeout: Option<MountTimeout>,
+    /// Make every mount raise inotify events for the changes of the others. `--notify=false` ends that.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    notify: Option<bool>,
     /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
     #[arg(long, value_name = "RULES", value_parser = super::schedule_options::schedule)]
     pub schedule: Option<Schedule>,
@@ -269,7 +272,13 @@ impl Modes {
             .metadata
             .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred));
         let exclusive = self.exclusive().map(|is_on| (Setting::Exclusive, is_on));
-        let switches = snapshots.added_to(metadata.into_iter().chain(exclusive).collect());
+        let notify = self.notify.map(|is_on| (Setting::Notify, is_on));
+        let switches = snapshots.added_to(
+            [metadata, exclusive, notify]
+                .into_iter()
+                .flatten()
+                .collect(),
+        );
         let preset = self.preset.map(|Preset::Database| MountTimeout::NEVER);
         SettingChoices::new(&switches, self.timeout.or(preset))
     }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals::ShutdownSignals;
 use polyfs_command_line::Mount;
 use polyfs_command_line::configuration::{PIPED, PIPED_VARIABLE};
@@ -19,6 +20,11 @@ pub(crate) fn run(options: Mount) -> anyhow::Result<()> {
         crate::logging::syslog::enable();
     }
     let options = with_defaults(options);
+    if options.mounting.notify() && (options.read_only || options.stale) {
+        return Err(usage(
+            "--notify needs a writable mount, because the kernel refuses the calls that raise events on a read-only one; give programs a read-only bind mount of it instead",
+        ));
+    }
     let piped = PIPED.get().map(|text| (PIPED_VARIABLE, text.clone()));
     let config = MountConfig {
         mountpoint: options.mountpoint,
@@ -64,7 +70,10 @@ pub(crate) async fn run_in_process(
     in_process::run(host, mountpoint, client_settings(options), end).await
 }
 
-const fn client_settings(options: MountOptions) -> ClientSettings {
+fn client_settings(options: MountOptions) -> ClientSettings {
+    if options.notify() {
+        polyfs_mount::force_notifications();
+    }
     ClientSettings {
         timeout: match options.timeout() {
             Some(own) => own.0,

@@ -114,6 +114,12 @@ impl Settings {
             .is_some_and(|it| it.has(Setting::Exclusive))
     }
 
+    fn notifies(&self, id: VolumeId) -> bool {
+        self.flags
+            .get(&id)
+            .is_some_and(|it| it.has(Setting::Notify))
+    }
+
     /// `None` for the default.
     fn timeout_text(&self, id: VolumeId) -> Option<String> {
         let timeout = self.flags.get(&id)?.timeout();
@@ -482,6 +488,11 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
             } else {
                 ""
             };
+            let notify = if settings.notifies(volume.id) {
+                ", notify"
+            } else {
+                ""
+            };
             let timeout = settings
                 .timeout_text(volume.id)
                 .map(|limit| format!(", timeout: {limit}"))
@@ -500,7 +511,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .map(|it| format!("; policy: {}", policy::to_text(it)))
                 .unwrap_or_default();
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{timeout}{erasure}{snapshots}){policy}"
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{notify}{timeout}{erasure}{snapshots}){policy}"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -530,6 +541,7 @@ pub(crate) struct VolumeRow {
     pub(crate) files: Option<u64>,
     pub(crate) metadata: &'static str,
     pub(crate) exclusive: bool,
+    pub(crate) notify: bool,
     pub(crate) writer: Option<String>,
     pub(crate) timeout: Option<String>,
     pub(crate) erasure_after_seconds: Option<u64>,
@@ -590,6 +602,7 @@ pub(crate) fn to_row(
         files: record.quota.files,
         metadata: metadata_mode(settings, *id),
         exclusive: settings.is_exclusive(*id),
+        notify: settings.notifies(*id),
         writer: settings.writers.get(id).cloned(),
         timeout: settings.timeout_text(*id),
         erasure_after_seconds: settings.erasure.get(id).map(Duration::as_secs),

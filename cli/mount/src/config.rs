@@ -1,11 +1,20 @@
 //! The settings of a mount.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use polyfs_connect::cluster::ClusterAddress;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::limits::CALL_DEADLINE;
+
+/// A process serves one mount.
+static FORCES_NOTIFICATIONS: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process's mount raise events for other mounts' changes, whatever the volume's option.
+pub fn force_notifications() {
+    FORCES_NOTIFICATIONS.store(true, Ordering::Release);
+}
 
 /// What `polyfs mount` mounts, and how.
 #[derive(Debug)]
@@ -71,5 +80,8 @@ impl ClientSettings {
             own => client.set_timeout(own),
         }
         client.set_sync_on_close(self.sync_on_close);
+        if FORCES_NOTIFICATIONS.load(Ordering::Acquire) {
+            polyfs_driver::notify::force(client);
+        }
     }
 }

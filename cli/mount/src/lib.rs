@@ -24,7 +24,7 @@ mod unmount;
 mod upgrade;
 pub mod worker;
 
-pub use crate::config::{ClientSettings, MountConfig};
+pub use crate::config::{ClientSettings, MountConfig, force_notifications};
 
 /// Whether this process only starts a background child. `daemon` is [`MountConfig::daemon`].
 pub fn goes_to_background(daemon: bool) -> bool {

@@ -9,6 +9,7 @@ mod consumer;
 mod cursor;
 mod event;
 mod index;
+pub mod notices;
 
 pub use self::consumer::{Batch, Consumer, Rescan};
 pub use self::cursor::{Cursor, CursorError};

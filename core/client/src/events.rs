@@ -65,6 +65,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
                 driver::on_recall(layer, &mut cx, recall.ino, recall.round);
             }
             RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
+            RecallKind::Writers => recall::on_writers_query(&mut parts.content_context(), recall),
             RecallKind::LockFreed => locking::on_lock_freed(parts, recall.ino, recall.round),
             RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
                 recall::on_recall(&mut parts.content_context(), node, recall)

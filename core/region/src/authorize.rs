@@ -11,8 +11,8 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{
-    Answer, Assertion, ChunkName, ChunkRead, DataOp, DataQuery, LeaseKind, MetaOp, Refusal,
-    Request, RequestBody,
+    Answer, Assertion, ChunkName, ChunkRead, DataOp, DataQuery, LeaseKind, MetaOp, MetaQuery,
+    Refusal, Request, RequestBody,
 };
 use polyfs_schema::security::Rights;
 use polyfs_schema::security::policy::{Target, requirement};
@@ -69,6 +69,12 @@ pub(super) fn check(
             Some(_) => deny(&plain, FsError::NotPermitted),
             None if rights.read_only => deny(&plain, FsError::ReadOnly),
             None => check(state, rights, &plain)?,
+        });
+    }
+    if let RequestBody::MetaQuery(MetaQuery::Feed(query)) = &request.body {
+        return Ok(match is_foreign(rights, query.volume) {
+            true => deny(request, FsError::NotPermitted),
+            false => Verdict::Allow,
         });
     }
     match requirement(&request.body) {

@@ -1,4 +1,4 @@
-//! The records, log entries and messages of change logs. All of them need feature level 6.
+//! The records, log entries and messages of change logs. They need feature level 6, unless noted.
 //!
 //! A region's clock rises with every stamp, also across splits, so a change's time is its position in the log.
 
@@ -40,6 +40,24 @@ pub enum LoggedChange {
     Attributes(Ino, FileKind),
     /// New regions begin at these places. Their logs start at this record's time.
     Split(Vec<Place>),
+}
+
+/// A record with its origin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeRecord {
+    /// What changed.
+    pub change: LoggedChange,
+    /// The session that made the change. It is unknown below level 10, and for the cluster's own changes.
+    pub session: Option<SessionId>,
+}
+
+impl ChangeRecord {
+    /// A record with these fields.
+    #[must_use]
+    pub const fn new(change: LoggedChange, session: Option<SessionId>) -> Self {
+        Self { change, session }
+    }
 }
 
 /// The state of one volume's log in one region.
@@ -114,6 +132,11 @@ pub enum FeedQueryKind {
     Changes(Timestamp),
     /// A page of the volume's directory entries, from this key on.
     Links(Vec<u8>),
+    /// As [`Self::Changes`], with sessions. Level 10.
+    Records(Timestamp),
+    /// Which of these writers have closed their file. Each question has a number, and only an answer to that one counts.
+    /// Level 10.
+    Closed(Vec<(Writer, u64)>),
 }
 
 /// The response to a [`FeedQuery`].
@@ -144,7 +167,19 @@ pub enum FeedReply {
         /// The key of the next page, in any region.
         next: Option<Vec<u8>>,
     },
+    /// A page of the log, with sessions.
+    Records {
+        /// Oldest first.
+        records: Vec<(Timestamp, ChangeRecord)>,
+        /// Whether it reaches the end of the log.
+        is_last: bool,
+    },
+    /// The writers that are known to have closed their file.
+    Closed(Vec<Writer>),
 }
+
+/// Questions in one [`FeedQueryKind::Closed`].
+pub const CLOSE_QUESTIONS_MAX: usize = 256;
 
 /// How long a change is kept, and how long a log stays on without a consumer.
 pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);

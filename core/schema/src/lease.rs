@@ -161,6 +161,8 @@ pub enum LeaseDone {
     /// A write under the exclusive lease failed, and may be in flight or have left data past the end of the file. The leader
     /// must fence it before the next grant.
     Abandoned(Ino, LeaseSerial),
+    /// The answer to [`RecallKind::Writers`] with this round: the file is closed, and its data is committed. Level 10.
+    Closed(Ino, LeaseSerial, u64),
 }
 
 impl LeaseDone {
@@ -172,6 +174,7 @@ impl LeaseDone {
         | Self::Flushed(_, serial, _)
         | Self::Forgot(_, serial)
         | Self::ForgotAll(_, serial, _)
+        | Self::Closed(_, serial, _)
         | Self::Abandoned(_, serial)) = self;
         *serial
     }
@@ -184,6 +187,7 @@ impl LeaseDone {
         | Self::Flushed(ino, _, _)
         | Self::Forgot(ino, _)
         | Self::ForgotAll(ino, ..)
+        | Self::Closed(ino, ..)
         | Self::Abandoned(ino, _)) = self;
         *ino
     }
@@ -224,6 +228,8 @@ pub enum RecallKind {
     Directory,
     /// A lock that this client was refused may be free now. It is a hint, and is not acknowledged. Level 8.
     LockFreed,
+    /// Send [`LeaseDone::Closed`] if no handle can write to the file. It is a question, and recalls nothing. Level 10.
+    Writers,
 }
 
 /// A client's periodic renewal of all its leases and views on one node (P8).

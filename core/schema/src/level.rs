@@ -140,6 +140,8 @@ impl Level {
     pub const SCATTERED_PAYLOADS: Self = Self(10);
     /// Nodes report which machines send the commits of each region.
     pub const COMMIT_SOURCES: Self = Self(10);
+    /// Change records name their session, and mounts can follow them to raise events.
+    pub const NOTIFICATIONS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::command::{LoggedCommand, RegionRecord};
+use super::feed::{ChangeRecord, LoggedChange};
 use super::ids::{ClusterId, ReplicaId, SessionId};
 use super::level::Level;
 use super::raft::Field;
@@ -60,7 +61,7 @@ stored! {
     super::snapshot::RegionEra => "era record",
     super::snapshot::OldRecord => "old record",
     super::feed::LogHead => "change log",
-    super::feed::LoggedChange => "change record",
+    LoggedChange => "change record",
     super::feed::WritingMark => "writing mark",
     records::OpenTail => "open tail",
     records::CourtesyLog => "courtesy log",
@@ -130,6 +131,23 @@ extended!(records::Fragment => "directory fragment", default_acl: None);
 extended!(records::Chunk => "chunk", stage: super::erasure::Stage::Active);
 extended!(records::Inode => "inode", blocks: records::Blocks::Untracked);
 extended!(super::handover::ClientRecord => "client handover record", era: (None, None));
+
+/// Version 1 is the change alone.
+impl Stored for ChangeRecord {
+    const NAME: &'static str = "change record with its session";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self::new(LoggedChange::decode_newest(body)?, None))
+    }
+
+    fn encode_at(&self, _: Level) -> Vec<u8> {
+        match self.session {
+            None => self.change.to_stored(),
+            Some(_) => codec::encode_versioned(Self::VERSION, self),
+        }
+    }
+}
 
 impl<T: Field> Stored for node::VoteRecord<T> {
     const NAME: &'static str = "vote";

@@ -348,6 +348,9 @@ impl VolumeRequest {
         if self.sets_timeout() {
             return Level::VOLUME_TIMEOUTS;
         }
+        if self.turns_on(Setting::Notify) {
+            return Level::NOTIFICATIONS;
+        }
         if self.turns_on(Setting::RootSnapshotDir) {
             return Level::ROOT_SNAPSHOT_DIR;
         }
@@ -689,4 +692,9 @@ pub enum VolumeError {
         "a volume's --timeout, which --for database sets, needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     TimeoutUnsupported,
+    /// The cluster's feature level is too low for notifications. It is never sent.
+    #[error(
+        "--notify needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    NotifyUnsupported,
 }

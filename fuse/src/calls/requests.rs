@@ -23,6 +23,7 @@ use polyfs_schema::volume::Setting;
 use crate::calls::activity::Activity;
 use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
+use crate::process::replayers::Replayers;
 use crate::process::signals::StopSignals;
 use crate::process::{privileges, signals};
 use crate::saved::journal;
@@ -103,6 +104,7 @@ pub(crate) struct Requests {
     pub(crate) activity: Activity,
     pub(crate) fill: FillMonitor,
     pub(crate) tracer: Tracer,
+    pub(crate) replayers: Replayers,
 }
 
 impl Requests {
@@ -118,11 +120,14 @@ impl Requests {
             held: Mutex::default(),
             activity: Activity::default(),
             fill: FillMonitor::default(),
+            replayers: Replayers::default(),
         }))
     }
 
     /// Records open files and unsaved writes in `files` from now on.
     pub(crate) fn track(&self, files: Arc<OpenFiles>) {
+        self.replayers
+            .inherit(files.with_journal(journal::Journal::replayers));
         let files = Arc::clone(self.files.get_or_init(|| files));
         self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
             files.set_unsaved(ino, is_unsaved)
@@ -185,6 +190,9 @@ impl Requests {
     }
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
+        if self.replayers.forbids(caller.tid, &call) {
+            return done(Err(FsError::NotPermitted));
+        }
         if self.fill.fences(&call, || Continuity::of(&self.client)) {
             return done(self.refuse(caller, &call, Cause::FillInterrupted));
         }

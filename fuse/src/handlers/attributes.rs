@@ -123,6 +123,11 @@ pub(crate) fn set(
     }
 }
 
+/// Replies to a SETATTR with the current attributes.
+pub(crate) fn set_unchanged(cx: &Context, caller: Caller, ino: Ino, reply: ReplyAttr) {
+    change(cx, caller, None, Call::GetAttr { ino }, reply);
+}
+
 /// Whether the kernel itself truncates the file, after a failed write. The caller's system call decides if it is visible.
 fn is_rollback(cx: &Context, ino: Ino, caller: cache::Caller, size: u64) -> bool {
     match cx.pages.rollback(ino, caller, size) {

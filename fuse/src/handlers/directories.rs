@@ -54,7 +54,7 @@ pub(crate) fn read_plus(
 ) {
     let (numbers, dentries) = (cx.numbers, Arc::clone(&cx.dentries));
     let names = Arc::clone(&cx.dirs.names);
-    let placeholders = Arc::clone(&cx.placeholders);
+    let (placeholders, events) = (Arc::clone(&cx.placeholders), Arc::clone(&cx.events));
     list(
         cx,
         request,
@@ -66,6 +66,11 @@ pub(crate) fn read_plus(
                     let full = add_plus(&mut reply, numbers, entry);
                     if !full && entry.attr.is_none() && entry.cookie > Cookie::DOT_DOT {
                         placeholders.listed(numbers.number(entry.ino));
+                    }
+                    if let Some(attr) = entry.attr.as_ref().filter(|_| !full && is_shown(entry)) {
+                        events
+                            .told
+                            .tell(numbers.number(entry.ino), attr, ino, &entry.name);
                     }
                     if !full && is_shown(entry) && entry.kind == FileKind::Directory {
                         // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.

@@ -18,7 +18,7 @@ use polyfs_schema::vfs::{Call, Reply};
 use crate::caches::dentries::Place;
 use crate::context::Context;
 use crate::handlers::attributes::hide_own_writes;
-use crate::handlers::snapshots;
+use crate::handlers::{replays, snapshots};
 use crate::process::caller::Caller;
 use crate::protocol::convert::UNCACHED;
 use crate::protocol::errno::failure;
@@ -42,6 +42,12 @@ pub(crate) fn lookup(
     cx.call(caller, Call::Lookup { dir, name }, move |outcome| {
         let names = &this.dirs.names;
         let grant = names.end_lookup(tid, dir, place.1.as_bytes(), &outcome);
+        if let Ok(Reply::Attr(attr)) = &outcome {
+            let number = this.numbers.number(attr.ino);
+            this.events
+                .told
+                .tell(number, attr, parent, place.1.as_bytes());
+        }
         match outcome {
             Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {
                 found_directory(&this, tid, place, &attr, grant.is_some(), reply);
@@ -53,6 +59,9 @@ pub(crate) fn lookup(
             Err(FsError::NotFound) if dir == this.numbers.root && place.1 == snapshots::NAME => {
                 this.dentries.shown_none(tid, place);
                 snapshots::lookup_directory(&this, caller, reply);
+            }
+            Err(FsError::Io) if this.requests.replayers.is_own(tid) => {
+                reply.error(replays::UNAVAILABLE)
             }
             other => {
                 this.dentries.shown_none(tid, place);

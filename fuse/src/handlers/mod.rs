@@ -10,6 +10,7 @@ pub(crate) mod lookup;
 pub(crate) mod names;
 pub(crate) mod opens;
 pub(crate) mod reads;
+pub(crate) mod replays;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod writes;

@@ -135,9 +135,10 @@ pub(crate) fn rename(
         mode,
         victim,
     };
-    let dentries = Arc::clone(&cx.dentries);
+    let (dentries, events) = (Arc::clone(&cx.dentries), Arc::clone(&cx.events));
     change_name(cx, request, call, move |outcome| match outcome {
         Ok(_) => {
+            events.told.forget_all();
             dentries.renamed(from, to, mode == RenameMode::Exchange);
             reply.ok();
         }

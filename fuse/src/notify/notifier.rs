@@ -85,6 +85,11 @@ impl Notifier {
         log_failure(ino, self.kernel.inval_inode(ino, -1, 0));
     }
 
+    /// Whether the kernel has the inode in its cache. An empty STORE changes nothing, and waits for no request.
+    pub(crate) fn has_inode(&self, ino: INodeNo) -> bool {
+        store_unreadable(self.session, ino, 0, 0) != Err(Errno::ENOENT)
+    }
+
     pub(crate) fn drop_name(&self, dir: INodeNo, name: OsString) {
         let sent = self.submit(move |kernel| kernel.inval_entry(dir, &name));
         log_failure(dir, sent.wait());
@@ -243,34 +248,41 @@ fn log_failure(ino: INodeNo, result: io::Result<()>) {
 
 /// Only STORE raises a size unconditionally, and only with a payload. The kernel would copy that even over a dirty page, and
 /// so undo a local write. But it raises the size first, so the payload is a null pointer, which it then fails to read.
+fn store_unreadable_byte(session: RawFd, ino: INodeNo, offset: u64) -> io::Result<()> {
+    match store_unreadable(session, ino, offset, 1) {
+        // ENOENT: the kernel has evicted the inode.
+        Ok(()) | Err(Errno::EFAULT | Errno::ENOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 #[expect(unsafe_code, reason = "a slice cannot be unreadable")]
 #[expect(clippy::host_endian_bytes, reason = "FUSE uses the host's byte order")]
-fn store_unreadable_byte(session: RawFd, ino: INodeNo, offset: u64) -> io::Result<()> {
+fn store_unreadable(session: RawFd, ino: INodeNo, offset: u64, bytes: u32) -> nix::Result<()> {
     const FUSE_NOTIFY_STORE: i32 = 4;
-    const MESSAGE_BYTES: u32 = 41;
+    const HEADER_BYTES: u32 = 40;
     let header = [
         // `fuse_out_header`: length, code and request ID.
-        &MESSAGE_BYTES.to_ne_bytes()[..],
+        &(HEADER_BYTES + bytes).to_ne_bytes()[..],
         &FUSE_NOTIFY_STORE.to_ne_bytes(),
         &0_u64.to_ne_bytes(),
         // `fuse_notify_store_out`: inode, offset, size and padding.
         &ino.0.to_ne_bytes(),
         &offset.to_ne_bytes(),
-        &1_u32.to_ne_bytes(),
+        &bytes.to_ne_bytes(),
         &0_u32.to_ne_bytes(),
     ]
     .concat();
-    let parts = [(header.as_ptr(), header.len()), (std::ptr::null(), 1)];
+    let parts = [
+        (header.as_ptr(), header.len()),
+        (std::ptr::null(), bytes as usize),
+    ];
     let parts = parts.map(|(base, iov_len)| libc::iovec {
         iov_base: base.cast_mut().cast(),
         iov_len,
     });
     // SAFETY: `parts` has two elements. Only the kernel follows their pointers, for reading, and it checks them.
-    match Errno::result(unsafe { libc::writev(session, parts.as_ptr(), 2) }) {
-        // ENOENT: the kernel has evicted the inode.
-        Ok(_) | Err(Errno::EFAULT | Errno::ENOENT) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    Errno::result(unsafe { libc::writev(session, parts.as_ptr(), 2) }).map(drop)
 }
 
 /// Runs `work` on a thread that holds none of the process's descriptors. It must not use or drop any, nor log.

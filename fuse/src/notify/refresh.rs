@@ -24,7 +24,7 @@ struct FileHandle {
 const FILEID_INO64_GEN: i32 = 0x81;
 
 /// Where this process reaches its own mount.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct OwnMount {
     pub(crate) path: PathBuf,
     /// `major:minor`, if the mount table had it.

@@ -5,4 +5,5 @@ pub(crate) mod new_names;
 pub(crate) mod preempted;
 pub(crate) mod privileges;
 pub(crate) mod proc_files;
+pub(crate) mod replayers;
 pub(crate) mod signals;

@@ -9,9 +9,12 @@ use std::os::unix::fs::FileExt as _;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::place::Ino;
+use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::snapshot::Era;
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::Handle;
+
+use crate::process::replayers::{self, ThreadId};
 
 /// Flags, inode, handle and reopened handle, as little-endian words. A free slot is all zeros.
 type Slot = [u64; 4];
@@ -29,6 +32,10 @@ const SESSION: u64 = 1 << 6;
 const LOOKUPS: u64 = 1 << 7;
 /// The master has yet to record a loss of writes.
 const UNREPORTED_LOSS: u64 = 1 << 8;
+/// The slot has the process and thread IDs of a thread that repeats other mounts' changes.
+const REPLAYER: u64 = 1 << 9;
+/// The slot has a region's first place, and the seconds and nanoseconds of the last change there that has raised its events.
+const POSITION: u64 = 1 << 10;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +61,8 @@ pub(crate) struct Journal {
     session: Option<(usize, SessionId)>,
     lookups: SortedMap<Ino, (usize, Era, u64)>,
     unreported_loss: Option<usize>,
+    replayers: Vec<(usize, ThreadId)>,
+    positions: SortedMap<Place, (usize, Timestamp)>,
 }
 
 #[derive(Debug)]
@@ -101,6 +110,8 @@ impl Journal {
         let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
         let (mut listings, mut session) = (SortedMap::new(), None);
         let (mut lookups, mut unreported_loss) = (SortedMap::new(), None);
+        let (mut replayers, mut positions) = (Vec::new(), SortedMap::new());
+        let low = |word: u64| u32::try_from(word & 0xffff_ffff).expect("it is masked");
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
@@ -122,6 +133,11 @@ impl Journal {
                 lookups.insert(Ino(ino), (index, Era(handle), reopened));
             } else if flags & UNREPORTED_LOSS != 0 {
                 unreported_loss = Some(index);
+            } else if flags & REPLAYER != 0 {
+                replayers.push((index, (low(ino), low(handle))));
+            } else if flags & POSITION != 0 {
+                let (seconds, nanos) = (handle.cast_signed(), low(reopened));
+                positions.insert(Place(low(ino)), (index, Timestamp { seconds, nanos }));
             } else {
                 free.push(index);
             }
@@ -139,6 +155,8 @@ impl Journal {
             session,
             lookups,
             unreported_loss,
+            replayers,
+            positions,
         })
     }
 
@@ -164,6 +182,50 @@ impl Journal {
         } else if is_unreported && self.unreported_loss.is_none() {
             let index = *self.unreported_loss.insert(self.slots.allocate());
             self.slots.write(index, [UNREPORTED_LOSS, 0, 0, 0]);
+        }
+    }
+
+    /// The recorded threads that still exist. The others are removed.
+    pub(crate) fn replayers(&mut self) -> Vec<ThreadId> {
+        for (index, _) in self.replayers.extract_if(.., |it| !replayers::exists(it.1)) {
+            self.slots.release(index);
+        }
+        self.replayers.iter().map(|it| it.1).collect()
+    }
+
+    pub(crate) fn add_replayer(&mut self, (pid, tid): ThreadId) {
+        self.replayers();
+        let index = self.slots.allocate();
+        self.slots
+            .write(index, [REPLAYER, pid.into(), tid.into(), 0]);
+        self.replayers.push((index, (pid, tid)));
+    }
+
+    pub(crate) fn positions(&self) -> SortedMap<Place, Timestamp> {
+        self.positions
+            .iter()
+            .map(|(place, it)| (*place, it.1))
+            .collect()
+    }
+
+    /// A crash halfway leaves no region's changes out: a new region follows the one that it was split from, and is
+    /// written before it. Place 0, which makes the positions valid, is removed first and written last.
+    pub(crate) fn set_positions(&mut self, positions: &SortedMap<Place, Timestamp>) {
+        for (_, (index, _)) in self
+            .positions
+            .remove_if(.., |place, _| !positions.contains_key(place))
+        {
+            self.slots.release(index);
+        }
+        for (place, time) in positions.iter().rev() {
+            let known = self.positions.get(place);
+            let index = known.map_or_else(|| self.slots.allocate(), |it| it.0);
+            let seconds = time.seconds.cast_unsigned();
+            self.slots.write(
+                index,
+                [POSITION, place.0.into(), seconds, time.nanos.into()],
+            );
+            self.positions.insert(*place, (index, *time));
         }
     }
 
@@ -284,7 +346,17 @@ mod tests {
             journal.set_unsaved(Ino(step % 5), step % 3 != 0);
             journal.set_session(SessionId(step));
             journal.set_unreported_loss(step % 4 < 2);
+            let time = Timestamp {
+                seconds: step.cast_signed(),
+                nanos: 7,
+            };
+            let places = [Place(0), Place(256)]
+                .into_iter()
+                .take((step % 3).try_into().unwrap());
+            let positions = SortedMap::from_iter(places.map(|it| (it, time)));
+            journal.set_positions(&positions);
             let next = Journal::load(&memory).unwrap();
+            assert_eq!(next.positions(), positions);
             assert_eq!(next.session(), Some(SessionId(step)));
             assert_eq!(next.has_unreported_loss(), step % 4 < 2);
             assert_eq!(
@@ -293,6 +365,6 @@ mod tests {
             );
             journal = next;
         }
-        assert!(journal.slots.len <= 7 + 5 + 2);
+        assert!(journal.slots.len <= 7 + 5 + 2 + 2);
     }
 }

@@ -101,6 +101,11 @@ impl OpenFiles {
         }
     }
 
+    /// For the entries that no crash rule concerns.
+    pub(crate) fn with_journal<T>(&self, work: impl FnOnce(&mut Journal) -> T) -> T {
+        work(&mut self.journal.lock())
+    }
+
     pub(crate) fn has_unreported_loss(&self) -> bool {
         self.journal.lock().has_unreported_loss()
     }

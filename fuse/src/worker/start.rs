@@ -73,14 +73,16 @@ impl Worker {
             journal: journal::create().map_err(failed)?,
         };
         let queue = connection.open_queue(0).map_err(failed)?;
+        let events = Arc::clone(&cx.events);
         let worker = Self::attach(cx, connection, queue.into(), 0, None).map_err(failed)?;
-        let serving = worker.serve().map_err(failed)?;
+        let serving = worker.start_reading().map_err(failed)?;
         // Dropping it would unmount.
         std::mem::forget(first);
         session::raise_read_ahead(&path);
         let root = path.clone();
         let probe = spawn_isolated(None, move || std::fs::metadata(root)).map_err(failed)?;
         probe.join().expect("stat does not panic").map_err(failed)?;
+        events.start_and_wait();
         Ok(serving)
     }
 
@@ -127,13 +129,22 @@ impl Worker {
     ///
     /// # Errors
     /// If the journal cannot be read.
-    pub fn serve(mut self) -> io::Result<(Mounted, Handover, Connection)> {
+    pub fn serve(self) -> io::Result<(Mounted, Handover, Connection)> {
+        let events = Arc::clone(&self.cx.events);
+        self.start_reading().inspect(|_| events.start())
+    }
+
+    fn start_reading(mut self) -> io::Result<(Mounted, Handover, Connection)> {
         let files = Arc::new(OpenFiles::load(&self.connection.journal, self.generation)?);
         self.cx.requests.track(Arc::clone(&files));
-        let journal = Arc::clone(&files);
-        self.cx
-            .client
-            .on_session(Box::new(move |session| journal.set_session(session)));
+        let (journal, events) = (Arc::clone(&files), Arc::downgrade(&self.cx.events));
+        if let Some(crashed) = files.with_journal(|it| it.session()) {
+            self.cx.events.add_session(crashed);
+        }
+        self.cx.client.on_session(Box::new(move |session| {
+            journal.set_session(session);
+            events.upgrade().inspect(|it| it.add_session(session));
+        }));
         let journal = Arc::clone(&files);
         polyfs_driver::health::on_unreported_loss(
             &self.cx.client,

@@ -86,6 +86,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::deferred::DirLeaseRecord>("directory lease"),
     Decoder::of::<polyfs_schema::feed::LogHead>("change log"),
     Decoder::of::<polyfs_schema::feed::LoggedChange>("change record"),
+    Decoder::of::<polyfs_schema::feed::ChangeRecord>("change record with its session"),
     Decoder::of::<polyfs_schema::feed::WritingMark>("writing mark"),
     Decoder::of::<records::SlotRecord>("slot"),
     Decoder::of::<records::Life>("session"),

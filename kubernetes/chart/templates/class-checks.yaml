@@ -16,6 +16,7 @@
   "local" $switch
   "metadata" (list "durable|deferred" "durable or deferred")
   "mode" (list `(0o)?0*[0-7]{1,4}|d?([r-][w-][x-]){3}|[ugoa]+=[rwxst]*(,[ugoa]+=[rwxst]*)*` "a mode such as 750 or u=rwx,g=rx")
+  "notify" $switch
   "replicas" (list "[1357]|all|default" "1, 3, 5, 7, all or default")
   "schedule" (list (printf "%s([,;+]%s)*%s" $rule $rule $none) "rules such as hourly:24,daily:7, or none")
   "snapshot-dir" (list (print (first $switch) "|root") "on, off or root")

@@ -54,12 +54,9 @@ pub struct Feed<R: Runtime> {
     access: Access<R>,
     name: String,
     consumer: Consumer,
-    /// The metadata regions.
-    regions: Vec<RegionLine>,
+    router: FeedRouter<R>,
     poll_at: Instant,
     resolve_at: Instant,
-    /// When a region last replied, or the current round began.
-    progress_at: Option<Instant>,
 }
 
 impl<R: Runtime> Feed<R> {
@@ -91,13 +88,12 @@ impl<R: Runtime> Feed<R> {
         let mut feed = Self {
             consumer: Consumer::new(access.cluster(), volume, cursor),
             name: name.into(),
-            regions: Vec::new(),
+            router: FeedRouter::new(access.clone()),
             poll_at: Instant::default(),
             resolve_at: access.runtime().now().mono + RESOLVE_INTERVAL,
-            progress_at: None,
             access,
         };
-        feed.fetch_map().await;
+        feed.router.fetch_map().await;
         Ok(feed)
     }
 
@@ -112,36 +108,20 @@ impl<R: Runtime> Feed<R> {
                 .sleep(self.poll_at.since(self.now()))
                 .await;
             self.resolve().await?;
-            let now = self.now();
-            let stalled = now.since(*self.progress_at.get_or_insert(now));
-            if stalled > OUTAGE {
+            if self.router.stalled_for() > OUTAGE {
                 tracing::warn!(volume = %self.name, "a metadata region is unavailable; changes are delayed");
             }
-            let timeout = self
-                .access
-                .links()
-                .deadline(stalled.clamp(TIMEOUT_MIN, TIMEOUT_MAX));
             let queries = self.consumer.requests();
-            let sent: Vec<_> = queries
-                .iter()
-                .map(|query| self.send(query, timeout))
-                .collect();
-            let answers = join_all(sent).await;
-            let mut has_failed = false;
-            for (query, answer) in queries.iter().zip(answers) {
-                let Some(reply) = self.accept(query, answer) else {
-                    has_failed = true;
+            let replies = self.router.exchange(SessionId::CLUSTER, &queries).await;
+            for (query, reply) in queries.iter().zip(replies) {
+                let Some(reply) = reply else {
+                    self.poll_at = self.now() + POLL_INTERVAL;
                     continue;
                 };
-                self.progress_at = None;
                 if let Some(batch) = self.consumer.on_reply(query, reply) {
                     self.poll_at = self.now() + POLL_INTERVAL;
                     return Ok(batch);
                 }
-            }
-            if has_failed {
-                self.poll_at = self.now() + POLL_INTERVAL;
-                self.fetch_map().await;
             }
         }
     }
@@ -172,6 +152,61 @@ impl<R: Runtime> Feed<R> {
         self.resolve_at = self.now() + RESOLVE_INTERVAL;
         Ok(())
     }
+}
+
+/// Sends queries to the leaders of the metadata regions.
+pub struct FeedRouter<R: Runtime> {
+    access: Access<R>,
+    regions: Vec<RegionLine>,
+    /// The first exchange since which no region has replied.
+    stalled_since: Option<Instant>,
+}
+
+impl<R: Runtime> FeedRouter<R> {
+    /// A router that fetches the map when it is first used.
+    pub const fn new(access: Access<R>) -> Self {
+        Self {
+            access,
+            regions: Vec::new(),
+            stalled_since: None,
+        }
+    }
+
+    /// How long no region has replied.
+    fn stalled_for(&self) -> Duration {
+        let now = self.access.runtime().now().mono;
+        self.stalled_since
+            .map_or(Duration::ZERO, |at| now.since(at))
+    }
+
+    /// Sends each query once, in parallel. A token needs its `session`. After a failure, the routes are updated.
+    pub async fn exchange(
+        &mut self,
+        session: SessionId,
+        queries: &[FeedQuery],
+    ) -> Vec<Option<FeedReply>> {
+        if self.regions.is_empty() {
+            self.fetch_map().await;
+        }
+        self.stalled_since
+            .get_or_insert(self.access.runtime().now().mono);
+        let timeout = self.stalled_for().clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let timeout = self.access.links().deadline(timeout);
+        let sent = Vec::from_iter(
+            queries
+                .iter()
+                .map(|query| self.send(session, query, timeout)),
+        );
+        let answers = queries.iter().zip(join_all(sent).await);
+        let replies = Vec::from_iter(answers.map(|(query, answer)| self.accept(query, answer)));
+        if replies.iter().any(Option::is_some) {
+            self.stalled_since = None;
+        }
+        if replies.iter().any(Option::is_none) {
+            self.fetch_map().await;
+        }
+        replies
+    }
 
     async fn fetch_map(&mut self) {
         let Some(MasterReply::Map { mut lines, .. }) =
@@ -189,7 +224,12 @@ impl<R: Runtime> Feed<R> {
         self.regions = lines;
     }
 
-    async fn send(&self, query: &FeedQuery, timeout: Duration) -> Option<Answer> {
+    async fn send(
+        &self,
+        session: SessionId,
+        query: &FeedQuery,
+        timeout: Duration,
+    ) -> Option<Answer> {
         let region = self
             .regions
             .iter()
@@ -205,7 +245,7 @@ impl<R: Runtime> Feed<R> {
         let header = Header {
             group: region.group,
             epoch: region.epoch,
-            session: SessionId::CLUSTER,
+            session,
             renewal: Renewal(0),
             slot: None,
             seen: Timestamp::default(),

@@ -10,6 +10,8 @@ use polyfs_client::diagnosis::{IoCause, Wait};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::Attr;
+use polyfs_schema::feed::{FeedQuery, FeedReply};
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
@@ -63,6 +65,11 @@ pub(crate) trait Calls: Send + Sync {
     fn spawn(&self, task: BoxFuture<'static, ()>);
     fn sleep(&self, span: Duration) -> BoxFuture<'_, ()>;
     fn ask_master(&self, request: MasterRequest) -> BoxFuture<'_, Option<MasterReply>>;
+    fn ask_feed(
+        &self,
+        session: SessionId,
+        queries: Vec<FeedQuery>,
+    ) -> BoxFuture<'_, Vec<Option<FeedReply>>>;
     /// Starts a [`polyfs_client::Client::snapshot_reader`] on the same connections.
     fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle;
 }
@@ -263,7 +270,7 @@ impl ClientHandle {
 
     /// The mount's latest session, even if it has ended.
     #[must_use]
-    pub fn latest_session(&self) -> Option<polyfs_schema::ids::SessionId> {
+    pub fn latest_session(&self) -> Option<SessionId> {
         self.0.inner().lock().client.latest_session()
     }
 

@@ -14,6 +14,7 @@ mod link_samples;
 mod losses;
 pub mod meter;
 mod mount_settings;
+pub mod notify;
 mod replica_links;
 mod sealed_reads;
 mod snapshot;
@@ -33,6 +34,7 @@ use futures::future::BoxFuture;
 use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
+use polyfs_access::feed::FeedRouter;
 use polyfs_access::{Access, LocalNode};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
@@ -44,6 +46,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Route;
 use polyfs_net::wire::{Message, Reply};
 use polyfs_schema::attr::{Attr, Name};
+use polyfs_schema::feed::{FeedQuery, FeedReply};
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
@@ -200,6 +203,7 @@ fn start_on<R: Runtime>(
         suspended: None,
         on_unsaved: None,
         writer: WriterWatch::default(),
+        notify: notify::NotifyWatch::default(),
         disk_cache: None,
         gone: Vec::new(),
         over: false,
@@ -210,6 +214,7 @@ fn start_on<R: Runtime>(
         stale,
         sealed: SealedReads::new(access),
         inner: Mutex::new(inner),
+        feed: FeedRouter::new(access.clone()).into(),
         connected: Mutex::default(),
         invalidate: Mutex::new(None),
         lost: Mutex::new(None),
@@ -244,6 +249,7 @@ struct Inner {
     suspended: Option<Suspended>,
     on_unsaved: Option<OnUnsaved>,
     writer: WriterWatch,
+    notify: notify::NotifyWatch,
     disk_cache: Option<disk_cache::Submit>,
     /// Invalidates attributes in the kernel. It is called in the order of the client's outputs.
     drop_attr: Option<InodeCallback>,
@@ -257,6 +263,7 @@ struct Driver<R: Runtime> {
     stale: Option<Arc<StaleVolume<R>>>,
     sealed: Arc<SealedReads<R>>,
     inner: Mutex<Inner>,
+    feed: futures::lock::Mutex<FeedRouter<R>>,
     connected: Mutex<ConnectedRegions>,
     invalidate: Mutex<Option<InodeCallback>>,
     lost: Mutex<Option<InodeCallback>>,
@@ -568,6 +575,7 @@ impl Inner {
             }
         }
         self.writer.poll(&self.client);
+        self.notify.poll(&self.client);
         let mut effects = Vec::new();
         while let Some(output) = self.client.poll_output() {
             match output {
@@ -746,6 +754,14 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn ask_master(&self, request: MasterRequest) -> BoxFuture<'_, Option<MasterReply>> {
         Box::pin(self.access.ask_master(request))
+    }
+
+    fn ask_feed(
+        &self,
+        session: SessionId,
+        queries: Vec<FeedQuery>,
+    ) -> BoxFuture<'_, Vec<Option<FeedReply>>> {
+        Box::pin(async move { self.feed.lock().await.exchange(session, &queries).await })
     }
 
     fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle {

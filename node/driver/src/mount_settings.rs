@@ -4,7 +4,7 @@
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
+use polyfs_schema::volume::{Setting, VolumeReply, VolumeRequest, VolumeSettings};
 
 /// Makes a renewal return the settings too, if the master supports that.
 pub(crate) fn outgoing(request: MasterRequest, level: Level) -> MasterRequest {
@@ -54,7 +54,7 @@ pub(crate) fn follow_up(
 }
 
 /// The settings in its response. Without one, the switches are off, since that promises the most. The `known` timeout
-/// stays, because an outage may have begun.
+/// and notifications stay, because an outage may have begun.
 pub(crate) fn received(reply: Option<MasterReply>, known: VolumeSettings) -> VolumeSettings {
     let settings = match reply {
         Some(MasterReply::Operator(Answer::Volume(VolumeReply::Settings(all)))) => {
@@ -62,5 +62,6 @@ pub(crate) fn received(reply: Option<MasterReply>, known: VolumeSettings) -> Vol
         }
         _ => None,
     };
-    settings.unwrap_or(VolumeSettings::default().with_timeout(known.timeout()))
+    let kept = VolumeSettings::default().with(Setting::Notify, known.has(Setting::Notify));
+    settings.unwrap_or(kept.with_timeout(known.timeout()))
 }

@@ -37,7 +37,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("docker", "schema supervisor threads log"),
     ("csi", "supervisor threads"),
     ("kubernetes", "csi schema supervisor threads"),
-    ("fuse", "briefcase client collections driver page-cache schema threads log"),
+    ("fuse", "briefcase change-feed client collections driver page-cache schema threads log"),
     ("client-tests", ""),
     ("feature-tests", ""),
     ("decoders", "master recovery schema"),

@@ -10,7 +10,8 @@ use polyfs_schema::volume::{MountTimeout, Setting, SettingChoices, VolumeError, 
 use crate::cluster::ClusterAccess;
 
 /// Each setting, with its flag and the feature level that it needs.
-const SETTINGS: [(Setting, &str, Level); 4] = [
+const SETTINGS: [(Setting, &str, Level); 5] = [
+    (Setting::Notify, "--notify", Level::NOTIFICATIONS),
     (
         Setting::DeferredMetadata,
         "--metadata deferred",

@@ -21,7 +21,7 @@ pub(crate) fn check(command: &VolumeCommand) -> anyhow::Result<()> {
             && policy.is_empty() =>
         {
             Err(usage(
-                "nothing to set: give --size, --files, --for, --metadata, --exclusive, --timeout, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
+                "nothing to set: give --size, --files, --for, --metadata, --exclusive, --timeout, --notify, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
             ))
         }
         VolumeCommand::Clone(CloneVolume {

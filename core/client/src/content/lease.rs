@@ -157,7 +157,11 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
         return send_return(cx, ino, recall.serial);
     }
     let done = match recall.want {
-        RecallKind::View | RecallKind::Locks | RecallKind::Directory | RecallKind::LockFreed => {
+        RecallKind::View
+        | RecallKind::Locks
+        | RecallKind::Directory
+        | RecallKind::LockFreed
+        | RecallKind::Writers => {
             panic!("no content lease is concerned when a view or locks are recalled")
         }
         RecallKind::Flush => {

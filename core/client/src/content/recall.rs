@@ -138,6 +138,15 @@ fn on_unheld_recall(cx: &mut ContentContext<'_>, recall: Recall) {
     lease::send_return(cx, ino, serial);
 }
 
+/// Tells another mount, through the leader, if this one has finished writing a file. That mount repeats its question.
+pub(crate) fn on_writers_query(cx: &mut ContentContext<'_>, recall: Recall) {
+    let file = cx.files.by_ino.get(&recall.ino);
+    if file.is_none_or(|file| file.writers == 0 && !file.has_bytes() && !file.tail.is_open()) {
+        let closed = LeaseDone::Closed(recall.ino, recall.serial, recall.round);
+        send::report_lease(&mut cx.request_context(), closed);
+    }
+}
+
 /// The kernel has dropped its pages of a file.
 pub(crate) fn on_invalidated(cx: &mut ContentContext<'_>, ino: Ino) {
     if !pages::on_dropped(cx.files, cx.env, ino) {

@@ -116,8 +116,15 @@ impl Effects {
     fn commit(mut self, state: &mut dyn Kv, command: &Command) -> Result<(), KvError> {
         let (session, now) = (command.session, command.time);
         self.changes.dedup();
+        let origin = if let CommandBody::Decide { txn, .. } | CommandBody::Finish { txn, .. } =
+            command.body
+        {
+            txn.session
+        } else {
+            session
+        };
         for (volume, change) in &self.changes {
-            log::append(state, *volume, now, change)?;
+            log::append_by(state, *volume, now, change, origin)?;
         }
         for ino in self.written {
             // The file may have had no chunks when its lease was granted.

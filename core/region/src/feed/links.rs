@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use polyfs_collections::SortedSet;
 use polyfs_schema::feed::{FeedQuery, FeedReply, Link, PAGE_BYTES, PAGE_RECORDS};
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::place::{Bucket, Ino, PLACES, Places};
+use polyfs_schema::place::{Bucket, Cookie, Ino, PLACES, Places};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored as _;
 
@@ -64,8 +64,14 @@ pub(super) fn page(
         if from >= &end[..] {
             continue;
         }
-        for (key, value) in state.scan(from.max(&start), &end, budget + 1)? {
+        for (mut key, value) in state.scan(from.max(&start), &end, budget + 1)? {
+            let dir = key::number(&key, 0).map(Ino).filter(|it| dirs.contains(it));
             if budget == 0 || bytes >= PAGE_BYTES {
+                if dir.is_none() {
+                    // This skips another volume's directory, and hides the hash of its name from a token.
+                    key.truncate(key.len().saturating_sub(size_of::<Cookie>()));
+                    key.extend([u8::MAX; size_of::<Cookie>() + 1]);
+                }
                 return Ok(FeedReply::Links {
                     links,
                     root,
@@ -73,7 +79,7 @@ pub(super) fn page(
                 });
             }
             budget -= 1;
-            if let Some(dir) = key::number(&key, 0).map(Ino).filter(|it| dirs.contains(it)) {
+            if let Some(dir) = dir {
                 let Entry { name, child, kind } = Entry::from_stored(&value)?;
                 links.push(Link {
                     dir,

@@ -4,10 +4,11 @@ use alloc::vec::Vec;
 
 use polyfs_schema::feed::LogHead;
 use polyfs_schema::feed::{
-    FeedReply, LOG_BYTES_MAX, LoggedChange, PAGE_BYTES, PAGE_RECORDS, RETENTION,
+    ChangeRecord, FeedReply, LOG_BYTES_MAX, LoggedChange, PAGE_BYTES, PAGE_RECORDS, RETENTION,
 };
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::split::Split;
@@ -93,9 +94,23 @@ pub(crate) fn append(
     now: Timestamp,
     change: &LoggedChange,
 ) -> Result<(), KvError> {
+    append_by(state, volume, now, change, SessionId::CLUSTER)
+}
+
+/// As [`append`], for a change that `session` has made.
+pub(crate) fn append_by(
+    state: &mut dyn Kv,
+    volume: VolumeId,
+    now: Timestamp,
+    change: &LoggedChange,
+    session: SessionId,
+) -> Result<(), KvError> {
     let Some(mut head) = active(state, volume)? else {
         return Ok(());
     };
+    let names_session =
+        session != SessionId::CLUSTER && record::level(state)? >= Level::NOTIFICATIONS;
+    let logged = ChangeRecord::new(change.clone(), names_session.then_some(session));
     head.last = clock::stamp(state, now)?;
     if let LoggedChange::Content(ino) = change {
         if let Some(at) = head.recent.iter().position(|(file, _)| file == ino) {
@@ -105,7 +120,7 @@ pub(crate) fn append(
         head.recent.insert(0, (*ino, head.last));
         head.recent.truncate(RECENT_MAX);
     }
-    let (key, value) = (key::change(volume, head.last), change.to_stored());
+    let (key, value) = (key::change(volume, head.last), logged.to_stored());
     head.bytes += (key.len() + value.len()) as u64;
     state.put(&key, &value)?;
     while head.bytes > LOG_BYTES_MAX
@@ -191,17 +206,17 @@ pub(super) fn page(
     if !(head.since..=head.last).contains(&after) && !planted!("feed_gap_unreported") {
         return Ok(FeedReply::Gap);
     }
-    let records = scan(state, volume, after, PAGE_RECORDS)?;
-    let (mut changes, mut bytes) = (Vec::new(), 0);
-    for (time, value) in &records {
+    let stored = scan(state, volume, after, PAGE_RECORDS)?;
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    for (time, value) in &stored {
         if bytes >= PAGE_BYTES {
             break;
         }
         bytes += value.len();
-        changes.push((*time, LoggedChange::from_stored(value)?));
+        records.push((*time, ChangeRecord::from_stored(value)?));
     }
-    let is_last = changes.len() == records.len() && records.len() < PAGE_RECORDS;
-    Ok(FeedReply::Changes { changes, is_last })
+    let is_last = records.len() == stored.len() && stored.len() < PAGE_RECORDS;
+    Ok(FeedReply::Records { records, is_last })
 }
 
 /// Logs a split. Returns the records with which each new region starts its own, empty logs.

@@ -44,8 +44,22 @@ pub(super) fn query(
             next: (places.end < PLACES).then_some(Place(places.end)),
         }),
         (FeedQueryKind::Changes(after), Some(head)) => {
+            log::page(state, query.volume, &head, *after).map(without_sessions)
+        }
+        (FeedQueryKind::Records(after), Some(head)) => {
             log::page(state, query.volume, &head, *after)
         }
         (_, _) => Ok(FeedReply::Gap),
     }
+}
+
+fn without_sessions(page: FeedReply) -> FeedReply {
+    let FeedReply::Records { records, is_last } = page else {
+        return page;
+    };
+    let changes = records
+        .into_iter()
+        .map(|(time, it)| (time, it.change))
+        .collect();
+    FeedReply::Changes { changes, is_last }
 }

@@ -2,6 +2,7 @@
 
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::error::FsError;
+use polyfs_schema::feed::Writer;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
@@ -9,6 +10,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataOp, DataQuery, Header, MetaReply, Refusal, Request, RequestBody,
 };
+use polyfs_schema::request::{LeaseDone, MetaQuery};
 use polyfs_schema::split::Split;
 
 use super::env::NOT_LEADER;
@@ -24,8 +26,12 @@ use crate::{lost, split};
 pub(super) fn admit(
     parts: &mut Parts,
     cx: &mut LeaseContext<'_>,
-    incoming: Incoming,
+    mut incoming: Incoming,
 ) -> Result<(), KvError> {
+    // A mount names its session there only to prove a token's rights. The query holds nothing, and renews nothing.
+    if let RequestBody::MetaQuery(MetaQuery::Feed(_)) = incoming.request.body {
+        incoming.request.header.session = SessionId::CLUSTER;
+    }
     if let Some(refusal) = check(cx, &incoming.request)? {
         cx.env.refuse(incoming.asker, refusal);
         return Ok(());
@@ -139,7 +145,11 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
             cx.env.refuse(asker, NOT_LEADER);
         }
         RequestBody::LeaseDone(done) => {
-            returns::on_lease_done(cx, incoming.request.header.session, done);
+            let session = incoming.request.header.session;
+            if let LeaseDone::Closed(ino, _, question) = done {
+                parts.closes.on_closed(Writer { ino, session }, question);
+            }
+            returns::on_lease_done(cx, session, done);
             cx.env.respond(asker, Answer::Meta(Ok(MetaReply::Done)));
         }
         RequestBody::Txn(request) => {

@@ -2,13 +2,14 @@
 
 use core::time::Duration;
 
-use polyfs_schema::feed::{FeedOp, FeedQuery, FeedQueryKind};
+use polyfs_schema::feed::{FeedOp, FeedQuery, FeedQueryKind, FeedReply};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaReply, Refusal, Space};
 
+use super::closes::Closes;
 use super::leases::context::LeaseContext;
 use super::leases::marks;
 use super::pending::Query;
@@ -19,6 +20,7 @@ const RENEWAL: Duration = Duration::from_secs(600);
 
 /// Responds to `request`, which is the body of `query`. A read index has been confirmed.
 pub(super) fn respond(
+    closes: &Closes,
     cx: &mut LeaseContext<'_>,
     query: Query,
     request: &FeedQuery,
@@ -30,6 +32,16 @@ pub(super) fn respond(
         || starts && cx.inheritance.awaits_others(SessionId::CLUSTER)
     {
         cx.env.refuse(query.asker, Refusal::Busy);
+    } else if let FeedQueryKind::Closed(questions) = &request.kind {
+        // Below that level, a mount might not decode the question.
+        let is_supported = cx.env.level >= Level::NOTIFICATIONS;
+        let closed = closes.ask(
+            cx,
+            request.volume,
+            if is_supported { questions } else { &[] },
+        )?;
+        let reply = MetaReply::Feed(FeedReply::Closed(closed));
+        cx.env.respond(query.asker, Answer::Meta(Ok(reply)));
     } else if let Some(op) = prerequisite(cx, request)? {
         marks::propose(cx.env, op, Some(query));
     } else {

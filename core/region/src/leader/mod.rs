@@ -21,6 +21,7 @@ mod absences;
 mod admission;
 mod blocked;
 mod changes;
+mod closes;
 mod completion;
 mod coordinator;
 mod copy;

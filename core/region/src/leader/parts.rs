@@ -1,6 +1,7 @@
 //! Holds the components in which a request can wait, above the leases and views.
 
 use super::blocked::Blocked;
+use super::closes::Closes;
 use super::coordinator::Coordinator;
 use super::delegations::Delegations;
 use super::directories::Directories;
@@ -19,5 +20,6 @@ pub(super) struct Parts {
     pub(super) directories: Directories,
     pub(super) lock_waiters: LockWaiters,
     pub(super) delegations: Delegations,
+    pub(super) closes: Closes,
     pub(super) quota: QuotaGate,
 }

@@ -34,7 +34,9 @@ pub(super) fn run(
         RequestBody::AtSnapshot(id, body) => {
             snapshot_reads::respond(cx, query.asker, &query.request.header, id, &body)
         }
-        RequestBody::MetaQuery(MetaQuery::Feed(asked)) => feed::respond(cx, query, &asked),
+        RequestBody::MetaQuery(MetaQuery::Feed(asked)) => {
+            feed::respond(&parts.closes, cx, query, &asked)
+        }
         RequestBody::MetaQuery(asked) => run_meta(parts, cx, query, &asked),
         RequestBody::DataQuery(asked) => run_data(parts, cx, query, &asked),
         RequestBody::Txn(TxnRequest::Outcome { txn, abort_if_old }) => {

@@ -33,6 +33,8 @@ pub enum Setting {
     /// Mounts show `.snapshots`, and only root may enter it. Set it in place of [`Self::SnapshotDir`], so that a release
     /// that does not know it shows nothing. Level 10.
     RootSnapshotDir = 3,
+    /// Mounts raise inotify events for the changes of other mounts. Level 10.
+    Notify = 4,
 }
 
 impl VolumeSettings {

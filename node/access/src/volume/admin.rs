@@ -451,6 +451,7 @@ pub(super) async fn request<R: Runtime>(
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
                 return Err(match request.level() {
                     _ if request.sets_timeout() => VolumeError::TimeoutUnsupported,
+                    _ if request.turns_on(Setting::Notify) => VolumeError::NotifyUnsupported,
                     _ if request.turns_on(Setting::RootSnapshotDir) => {
                         VolumeError::RootSnapshotDirUnsupported
                     }

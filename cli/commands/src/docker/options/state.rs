@@ -104,7 +104,7 @@ impl VolumeState {
 pub(super) fn default_value(key: &str) -> Option<&'static str> {
     match key {
         "size" | "files" | "schedule" | "snapshot-limit" => Some("none"),
-        "erasure-after" => Some("off"),
+        "erasure-after" | "notify" => Some("off"),
         "replicas" | "timeout" => Some("default"),
         "disks" => Some("any"),
         _ => None,

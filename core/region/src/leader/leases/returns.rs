@@ -24,6 +24,7 @@ pub(crate) fn on_lease_done(cx: &mut LeaseContext<'_>, session: SessionId, done:
                 on_view_gone(cx, view);
             }
         }
+        LeaseDone::Closed(..) => {}
         // A lease that is being taken over is released when the takeover is applied.
         _ if !cx.leases.is_current(ino, session, serial)
             || cx.takeovers.is_running(ino, session) => {}
