@@ -121,12 +121,12 @@ pub fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsString> {
 }
 
 fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
-    // In a file, `wait` and `timeout` are the durations of `polyfs mount`, and `all` belongs to the listings.
+    // In a file, `wait`, `timeout` and `notify` belong to `polyfs mount`, and `all` belongs to the listings.
     if matches!(
         (command.get_name(), key),
         ("drain" | "ok-to-stop", "wait")
             | ("restore", "all")
-            | ("create" | "clone" | "import" | "set", "timeout")
+            | ("create" | "clone" | "import" | "set", "timeout" | "notify")
     ) {
         return None;
     }

@@ -304,7 +304,14 @@ impl Relay<'_> {
         let number = |link: &Link| self.events.numbers.number(link.child);
         let watched = |link: &Link| self.is_cached(link.dir).then(|| self.entry(link)).flatten();
         let if_cached = |link: &Link, step| self.is_cached(link.child).then_some(step);
-        let unlink_self = |link: &Link| if_cached(link, Step::UnlinkSelf(number(link), link.kind));
+        let current = |link: &Link| self.follower.names().of(link.child).next();
+        let unlink_self = |link: &Link| match current(link) {
+            Some(other) => if_cached(
+                link,
+                Step::Touch(Some(self.entry(&other)?), Touch::Attributes),
+            ),
+            None => if_cached(link, Step::UnlinkSelf(number(link), link.kind)),
+        };
         let steps = match notice {
             Notice::Created(link) => [watched(link).map(|it| Step::Create(it, link.kind)), None],
             Notice::Deleted(link) => [
@@ -316,9 +323,14 @@ impl Relay<'_> {
                 let is_directory = from.kind == FileKind::Directory;
                 if is_directory
                     && self.is_cached(from.child)
-                    && let Some((old, new)) = self.entry(from).zip(self.entry(to))
+                    && let Some(latest) = current(from)
+                    && let Some((old, new)) = self.entry(from).zip(self.entry(&latest))
                 {
-                    return vec![Step::MoveDirectory(old, new, number(from))];
+                    // It goes straight to its latest name. At an earlier one, a lookup would detach the mounts in it.
+                    return vec![match latest == *from {
+                        true => Step::Touch(Some(new), Touch::Attributes),
+                        false => Step::MoveDirectory(old, new, number(from)),
+                    }];
                 }
                 let (old, new) = (watched(from), watched(to));
                 let moved =

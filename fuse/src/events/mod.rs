@@ -80,7 +80,7 @@ impl Events {
     }
 
     /// Follows the mount's flag and the volume's option from now on. The mount must be connected and serving.
-    pub(crate) fn start(self: &Arc<Self>) {
+    fn start(self: &Arc<Self>) {
         let this = Arc::downgrade(self);
         notify::watch(
             &self.client,
@@ -90,6 +90,15 @@ impl Events {
                 }
             }),
         );
+    }
+
+    /// As [`Self::start`] for a later worker. Without the earlier one's positions, it has missed changes.
+    pub(crate) fn resume(self: &Arc<Self>) {
+        let files = self.requests.open_files();
+        let is_unknown = files.with_journal(|it| it.positions().is_empty());
+        self.start();
+        let mut state = self.state.lock();
+        state.is_late = state.has_thread && is_unknown;
     }
 
     /// As [`Self::start`] for a new mount. It waits briefly, so that no change is missed once the mount is in use.

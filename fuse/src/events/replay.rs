@@ -39,7 +39,7 @@ pub(super) enum Step {
     MoveDirectory(Entry, Entry, INodeNo),
     /// Without an entry, it is for the mount's root.
     Touch(Option<Entry>, Touch),
-    /// For the watchers of an inode that has lost a name.
+    /// For the watchers of an inode that has lost its last name.
     UnlinkSelf(INodeNo, FileKind),
     /// For those of a file that was renamed.
     MoveSelf(INodeNo, FileKind),
@@ -172,7 +172,11 @@ impl<'a> Replay<'a> {
                 match self.rename(&self.reach(from)?, &self.reach(to)?, Found::Moved(*number)) {
                     // A real lookup makes the kernel move the directory, which frees the old name.
                     Err(Failure::Refused) => {
-                        self.touch_or_parent(to)?;
+                        match self.touch_or_parent(to) {
+                            // A later record removes the new name.
+                            Ok(()) | Err(Failure::Moved) => {}
+                            failed => return failed,
+                        }
                         or_touch(
                             self.move_dummy(Some(from), None, FileKind::Directory),
                             Some(from),

@@ -59,7 +59,7 @@ pub(crate) enum Found {
     Dummy(INodeNo),
     /// A directory that the kernel still holds under this, its former name.
     Moved(INodeNo),
-    /// A real inode in a dummy directory, where its events reach only its own watchers. With `is_unlinked`, it has lost a name.
+    /// A real inode in a dummy directory, where its events reach only its own watchers. With `is_unlinked`, it has lost its last name.
     Alias {
         number: INodeNo,
         kind: FileKind,
@@ -132,6 +132,11 @@ impl Script {
             .iter()
             .find(|(it, _)| it.dir == dir && it.name == name);
         found.map(|(lookup, _)| lookup.clone())
+    }
+
+    /// The new name of the current rename.
+    pub(crate) fn destination(&self) -> Option<Lookup> {
+        Some(self.state.lock().lookups.get(1)?.0.clone())
     }
 
     /// Records whether a LOOKUP is about to get its scripted reply.

@@ -25,8 +25,15 @@ const REFUSED: Errno = Errno::EBUSY;
 pub(crate) fn lookup(cx: &Arc<Context>, caller: Caller, lookup: Lookup, reply: ReplyEntry) {
     let is_hidden = script::dummy_kind(lookup.dir).is_some() || lookup.name.len() > NAME_BYTES_MAX;
     let call = match lookup.found {
-        Found::Alias { number, .. } | Found::Moved(number) => Call::GetAttr {
+        Found::Alias { number, .. } => Call::GetAttr {
             ino: cx.numbers.ino(number),
+        },
+        Found::Moved(_) => match cx.events.script.destination() {
+            Some(Lookup { dir, name, .. }) => Call::Lookup {
+                dir: cx.numbers.ino(dir),
+                name,
+            },
+            None => return reply.error(UNAVAILABLE),
         },
         Found::Nothing | Found::Dummy(_) if is_hidden => return send(cx, &lookup, reply),
         Found::Nothing | Found::Dummy(_) => Call::Lookup {
@@ -45,7 +52,7 @@ pub(crate) fn lookup(cx: &Arc<Context>, caller: Caller, lookup: Lookup, reply: R
     });
 }
 
-/// `attr` is that of the name's current inode, or of the real inode in the script.
+/// `attr` is that of the name's current inode, of an alias's inode, or of the inode at a moved directory's new name.
 fn decide(
     cx: &Arc<Context>,
     caller: Caller,
@@ -65,7 +72,9 @@ fn decide(
         ) => {
             return alias(cx, caller, lookup, (number, kind, is_unlinked), attr, reply);
         }
-        (Found::Moved(number), Some(attr)) if told(number) == Some(true) => {
+        (Found::Moved(number), Some(attr))
+            if cx.numbers.number(attr.ino) == number && told(number) == Some(true) =>
+        {
             cx.events.script.note_reply(lookup, true);
             return reply.entry(&UNCACHED, &cx.numbers.attr(&attr), Generation(0));
         }
@@ -116,10 +125,12 @@ fn alias(
 ) {
     let numbers = cx.numbers;
     let is_allowed = match &attr {
-        // A directory has only one name in the kernel.
-        Some(attr) => kind != FileKind::Directory || attr.nlink == 0,
+        // The kernel could take the removal for that of the last name, and end the inode's watches.
+        Some(attr) => is_unlinked == (attr.nlink == 0),
         None => is_unlinked && !cx.pages.is_open(numbers.ino(number)),
     };
+    // A watch keeps an inode in the cache. Any other would enter it under no known name.
+    let is_allowed = is_allowed && cx.events.is_cached(number);
     cx.events.script.note_reply(lookup, is_allowed);
     match attr {
         _ if !is_allowed => reply.error(REFUSED),
