@@ -1,6 +1,6 @@
 # Adds encrypted disks to polyfs.yml. See docs/guides/encryption.md, and KEEP A COPY OF THE KEY outside the swarm.
 #
-#   docker run --rm polyfs secret new > disk-key && docker secret create polyfs-disk-key disk-key
+#   (umask 077; docker run --rm polyfs secret new > disk-key) && docker secret create polyfs-disk-key disk-key
 #   docker stack deploy -c polyfs.yml -c encrypted.yml polyfs
 version: "3.8"
 

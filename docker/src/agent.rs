@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
-use polyfs_supervisor::disk_key::AgentKey;
+use polyfs_supervisor::disk_key::{self, AgentKey};
 use polyfs_supervisor::stop_gate::RestartGate;
 use polyfs_supervisor::{agent, host_disks, install, secret, tags};
 use tokio::sync::watch;
@@ -97,9 +97,7 @@ async fn serve(config: &Config) -> Result<Infallible> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir.0);
     created.with_context(|| format!("cannot create {}", dir.0.display()))?;
     let _lock = dir.lock_for_agent()?;
-    if let Some(key) = &config.disk_key {
-        key.serve(&dir)?;
-    }
+    disk_key::apply(config.disk_key.as_ref(), &dir)?;
     let mut log = Follower::new(dir.path(Entry::Log))?;
     tokio::spawn(async move {
         loop {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
-use polyfs_supervisor::disk_key::AgentKey;
+use polyfs_supervisor::disk_key::{self, AgentKey};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::stop_gate::RestartGate;
@@ -99,9 +99,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         config.waypoints.is_empty() || !dir.has_joined(),
         "POLYFS_WAYPOINT would stop this node's storage; unset it, or uninstall PolyFS and move its directory aside"
     );
-    if let Some(key) = &config.disk_key {
-        key.serve(dir)?;
-    }
+    disk_key::apply(config.disk_key.as_ref(), dir)?;
     let (api, node) = (&Api::in_cluster()?, &config.node_name);
     report::save(dir, config, &api.namespace)?;
     let discovery = Discovery::new(api, dir, node)?;

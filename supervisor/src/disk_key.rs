@@ -11,13 +11,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::host_dir::{Entry, HostDir};
 use crate::socket;
 
 const BYTES_MAX: u64 = 16 << 10;
+/// Mounts store nothing in a cache directory that has this file.
+const CACHE_DISABLED: &str = "polyfs-cache-disabled";
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 
 /// The content of the key file that an agent was deployed with.
@@ -51,14 +53,7 @@ impl AgentKey {
         ]
     }
 
-    /// Deletes the host's disk cache, which is plain, and serves the key from now on.
-    pub fn serve(&self, dir: &HostDir) -> Result<()> {
-        match fs::remove_dir_all(dir.path(Entry::Cache)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, "cannot delete the disk cache, which is not encrypted");
-            }
-            _ => {}
-        }
+    fn serve(&self, dir: &HostDir) -> Result<()> {
         let (path, text) = (dir.path(Entry::DiskKey), Arc::clone(&self.text));
         let listener = socket::listen(&path)?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))
@@ -74,6 +69,37 @@ impl AgentKey {
         });
         Ok(())
     }
+}
+
+/// Serves an agent's key from now on, and disables the host's disk cache, which is plain. Without a key, enables the cache.
+pub fn apply(key: Option<&AgentKey>, dir: &HostDir) -> Result<()> {
+    let cache = dir.path(Entry::Cache);
+    let Some(key) = key else {
+        // New settings would restart the node without its key.
+        ensure!(
+            !dir.path(Entry::NodeData).join("keyslot-0").exists(),
+            "this host's data is encrypted, and the agent has no disk key; deploy again with -c docker/encrypted.yml, or with the chart's diskKeySecret"
+        );
+        let _usually_missing = fs::remove_file(cache.join(CACHE_DISABLED));
+        return Ok(());
+    };
+    if let Err(error) = disable_cache(&cache) {
+        tracing::warn!(%error, "cannot delete the disk cache, which is not encrypted");
+    }
+    key.serve(dir)
+}
+
+/// Running mounts keep their flags, and would fill the cache again without the marker.
+fn disable_cache(cache: &Path) -> io::Result<()> {
+    fs::create_dir_all(cache)?;
+    fs::write(cache.join(CACHE_DISABLED), "")?;
+    for entry in fs::read_dir(cache)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads a key file from the socket at `path`.
@@ -96,12 +122,21 @@ mod tests {
         let path = dir.path(Entry::DiskKey);
         assert!(fetch(&path).is_err());
         for text in ["old", "new\nold"] {
-            AgentKey::new(text.into(), 1).serve(&dir).unwrap();
+            apply(Some(&AgentKey::new(text.into(), 1)), &dir).unwrap();
             let path = path.clone();
             let fetched = tokio::task::spawn_blocking(move || fetch(&path));
             assert_eq!(fetched.await.unwrap().unwrap(), text.as_bytes());
         }
-        let entries = fs::read_dir(&dir.0).unwrap().map(|it| it.unwrap().path());
-        assert_eq!(Vec::from_iter(entries), [path]);
+        let names = |path: &Path| {
+            let entries = fs::read_dir(path).unwrap();
+            Vec::from_iter(entries.map(|it| it.unwrap().file_name()))
+        };
+        assert_eq!(names(&dir.0).len(), 2);
+        assert_eq!(names(&dir.path(Entry::Cache)), [CACHE_DISABLED]);
+        apply(None, &dir).unwrap();
+        assert!(names(&dir.path(Entry::Cache)).is_empty());
+        fs::create_dir(dir.path(Entry::NodeData)).unwrap();
+        fs::write(dir.path(Entry::NodeData).join("keyslot-0"), "").unwrap();
+        assert!(apply(None, &dir).is_err());
     }
 }

@@ -23,14 +23,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 static AGENT_KEY: OnceLock<AgentKey> = OnceLock::new();
 
-/// Makes the keys available to the command, if it uses them.
-pub(crate) fn install(invocation: &Invocation) -> Result<()> {
+/// Makes the keys available to the command, if it uses them. `is_child` says whether it runs one disk for another process.
+pub(crate) fn install(invocation: &Invocation, is_child: bool) -> Result<()> {
     let path = invocation.disk_key.disk_key_file.clone();
     let path = path.or_else(systemd_credential);
     let keys = match (&invocation.command, path) {
         // Each disk's node reads the key, and a pipe can be read only once.
         (Command::Node(Node::Run(node)), Some(path))
-            if node.directories().len() > 1 && !crate::disks::is_child() =>
+            if node.directories().len() > 1 && !is_child =>
         {
             kept_secret::keep(&path);
             match is_served(&path) {
@@ -110,12 +110,12 @@ fn load(path: &Path) -> Result<Vec<DiskKey>> {
     keys.with_context(context)
 }
 
-/// As [`load`], but waits for a socket's server.
+/// As [`load`], but waits for a socket's server, and for whatever stands in for the agent.
 fn wait_for(path: &Path) -> Result<Vec<DiskKey>> {
     let mut has_warned = false;
     loop {
         match load(path) {
-            Err(error) if is_served(path) => {
+            Err(error) if is_served(path) || agent_socket().is_some_and(|it| it == path) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!("waiting for the disk key: {error:#}");
                 }

@@ -102,7 +102,7 @@ impl HostWarning<'_> {
             Self::MissingAgent(manager, missing) => missing_agent_fix(manager, missing),
             Self::StrandedFiles(host, path) => stranded::fix(host, path),
             Self::StaleSecret(_) => (
-                "Deploy the stack again with the Docker secret that the last rotation created."
+                "Deploy the stack again with the Docker secret that the last rotation created. Keep any further -c files, such as docker/encrypted.yml."
                     .into(),
                 "POLYFS_IMAGE=IMAGE POLYFS_SECRET_NAME=NAME docker stack deploy -c docker/polyfs.yml polyfs".into(),
             ),

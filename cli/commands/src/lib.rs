@@ -51,6 +51,7 @@ mod policy;
 mod prompt;
 mod recover;
 mod rejection;
+mod report_file;
 mod reporter;
 mod rollback;
 mod salvage;
@@ -147,7 +148,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         tags::install(tags, &invocation.command)?;
     }
     credentials::install(&invocation)?;
-    disk_key::install(&invocation)?;
+    disk_key::install(&invocation, disks::is_child())?;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, node::run)?,

@@ -7,14 +7,14 @@ mod preview;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use polyfs_cli_support::progress;
 use polyfs_command_line::recovery_options::Recover as Options;
-use polyfs_daemon::offline;
+use polyfs_daemon::{encryption, offline};
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, Inventory, Loss, Plan, Proposal, Survivors};
 use polyfs_runtime_tokio::{TokioRuntime, database_dir, lock_data_dir};
@@ -24,7 +24,7 @@ use polyfs_schema::messages::List;
 
 use crate::prompt::{self, Confirmation};
 use crate::reporter::Reporter;
-use crate::{cluster, stopped_nodes, temp_files};
+use crate::{cluster, report_file, stopped_nodes, temp_files};
 
 /// A data directory's share of the progress bar, of which opening it is the first half.
 const READING_STEPS: usize = 200;
@@ -206,10 +206,10 @@ fn import(files: &[PathBuf], local: &Survivors, reporter: &Reporter) -> anyhow::
     for path in files {
         let mut read = || -> anyhow::Result<()> {
             ensure!(path.metadata()?.is_file(), "it is not a regular file");
-            let file = File::open(path)?;
-            recovery::read_report(&mut all, file.metadata()?.len(), &|offset, buffer| {
+            let file = report_file::Reader::new(File::open(path)?, encryption::keys())?;
+            recovery::read_report(&mut all, file.bytes(), &|offset, buffer| {
                 bar.inc(buffer.len() as u64);
-                file.read_exact_at(buffer, offset).map_err(failed)
+                file.read(offset, buffer).map_err(failed)
             })?;
             Ok(())
         };

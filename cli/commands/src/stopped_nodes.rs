@@ -38,7 +38,7 @@ pub(crate) fn directories(named: &[PathBuf]) -> anyhow::Result<BTreeSet<PathBuf>
         for store in &stores {
             // Other errors recur when the directory is read.
             if let Err(error) = encryption::unlock(store)
-                && !matches!(error, KeyError::Disk(_))
+                && !matches!(error, KeyError::Disk(_) | KeyError::SlotsLost)
             {
                 return Err(error).with_context(|| cannot_read(store));
             }

@@ -26,6 +26,11 @@ pub fn install(keys: Vec<DiskKey>, allows_plain: bool) {
     SETTINGS.get_or_init(|| Settings { keys, allows_plain });
 }
 
+/// The keys of this process, the current one first.
+pub fn keys() -> &'static [DiskKey] {
+    &settings().keys
+}
+
 fn settings() -> &'static Settings {
     SETTINGS.get_or_init(Settings::default)
 }
@@ -63,9 +68,14 @@ pub(crate) fn unlock_for_node(data: &Path) -> anyhow::Result<Option<StoreCipher>
         Err(KeyError::SlotsLost) if is_new => (StoreCipher::new(random_disk_key()), true),
         unlocked => (unlocked?, false),
     };
-    let is_changed = key_slots::store(&dir, &cipher, keys).context("cannot write its key slots")?;
-    if is_changed && !is_created {
-        tracing::info!(data = %data.display(), "the data directory now opens with the first disk key only");
+    match key_slots::store(&dir, &cipher, keys) {
+        Ok(true) if !is_created => {
+            tracing::warn!(data = %data.display(), "the data directory now opens with the first disk key only");
+        }
+        Err(error) if !is_new => {
+            tracing::warn!(data = %data.display(), %error, "cannot write the key slots; keep every key in the key file");
+        }
+        stored => _ = stored.context("cannot write its key slots")?,
     }
     Ok(Some(cipher))
 }

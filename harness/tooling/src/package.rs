@@ -27,6 +27,10 @@ const COPIED: &[(&str, &str)] = &[
     ("contrib/monitoring", "share/doc/polyfs/contrib/monitoring"),
     ("docker/polyfs.yml", "share/doc/polyfs/docker/polyfs.yml"),
     ("docker/compose.yml", "share/doc/polyfs/docker/compose.yml"),
+    (
+        "docker/encrypted.yml",
+        "share/doc/polyfs/docker/encrypted.yml",
+    ),
     ("docker/examples", "share/doc/polyfs/docker/examples"),
     (
         "kubernetes/polyfs.yml",

@@ -22,6 +22,9 @@ const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// Backup programs skip a directory whose `CACHEDIR.TAG` starts with this.
 const TAG: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
 
+/// While a cache directory has this file, nothing is stored there. An agent with a disk key creates it.
+const DISABLED: &str = "polyfs-cache-disabled";
+
 /// This user's subdirectory of a cache directory. Any number of processes may share it.
 #[derive(Debug)]
 pub struct CacheDirectory {
@@ -150,7 +153,8 @@ impl CacheDirectory {
     }
 
     pub(super) fn write(&self, range: &CacheRange, data: Bytes) -> io::Result<()> {
-        let Some(writes) = range.encode(data) else {
+        let is_enabled = !self.path.with_file_name(DISABLED).exists();
+        let Some(writes) = range.encode(data).filter(|_| is_enabled) else {
             return Ok(());
         };
         let (name, data_bytes) = (EntryName::of(range.key()), writes[0].1.len());

@@ -53,6 +53,16 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+fn a_disabled_cache_stores_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = CacheDirectory::new(dir.path(), SIZE_BYTES);
+    store(&cache, [1]);
+    fs::write(dir.path().join("polyfs-cache-disabled"), "").unwrap();
+    store(&cache, [2]);
+    assert!(holds(&cache, 1) && !holds(&cache, 2));
+}
+
+#[test]
 fn entries_are_private_and_outlive_the_cache() {
     let dir = tempfile::tempdir().unwrap();
     let directory = || CacheDirectory::new(dir.path(), SIZE_BYTES);

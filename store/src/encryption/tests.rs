@@ -167,7 +167,7 @@ fn any_bytes_are_a_slot_or_not() {
         |mut bytes| {
             let expected = match bytes[..] {
                 [1, ref key @ ..] => key.try_into().map_or(Slot::Invalid, Slot::Wrapped),
-                [2.., ..] => Slot::Newer,
+                [2..=u8::MAX, ..] => Slot::Newer,
                 _ => Slot::Invalid,
             };
             bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());

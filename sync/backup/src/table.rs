@@ -80,6 +80,8 @@ pub(crate) struct Table {
     occupied: u64,
     log: Array,
     log_bytes: u64,
+    /// Encrypts the values, which hold paths, because the blocks of a temporary file stay on the disk.
+    cipher: polyfs_cipher::Key,
 }
 
 /// The result of a search.
@@ -114,6 +116,7 @@ impl Table {
             occupied: 0,
             log: Array::Memory(Vec::new()),
             log_bytes: 0,
+            cipher: polyfs_cipher::Key::new(rand::random()),
         }
     }
 
@@ -154,6 +157,7 @@ impl Table {
         };
         let mut value = vec![0; length as usize];
         self.log.read(offset, &mut value)?;
+        self.cipher.apply_stream(offset, &mut value);
         Ok(Some(value))
     }
 
@@ -163,9 +167,10 @@ impl Table {
         }
         let position = self.find(key)?;
         let length = u32::try_from(value.len()).expect("the codec bounds a value");
-        let item = [key, &length.to_le_bytes()[..], value].concat();
-        self.log.write(self.log_bytes, &item)?;
+        let mut item = [key, &length.to_le_bytes()[..], value].concat();
         let offset = self.log_bytes + HEADER_BYTES as u64;
+        self.cipher.apply_stream(offset, &mut item[HEADER_BYTES..]);
+        self.log.write(self.log_bytes, &item)?;
         self.log_bytes += item.len() as u64;
         self.occupied += u64::from(position.value.is_none());
         write_slot(&mut self.slots, position.slot, [hash(key), offset])
@@ -192,6 +197,15 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_holds_no_plain_value() {
+        let mut table = Table::new();
+        table.insert(&key_of(&1), &"payroll.ods").unwrap();
+        let mut log = vec![0; index(table.log_bytes)];
+        table.log.read(0, &mut log).unwrap();
+        assert!(!log.windows(7).any(|it| it == b"payroll"));
+    }
 
     #[test]
     fn values_survive_growth_and_the_move_to_files() {

@@ -59,7 +59,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("sim-tests", "access change-feed client collections driver master model net raft region runtime-sim schema server store timeline"),
     ("store", "cipher collections schema"),
     ("cipher", ""),
-    ("backup", "briefcase collections mirror schema threads transfer"),
+    ("backup", "briefcase cipher collections mirror schema threads transfer"),
     ("briefcase", "collections mirror"),
     ("mirror", "collections threads schema"),
     ("remotes", "mirror threads"),

@@ -12,6 +12,7 @@ use futures::future::join_all;
 use polyfs_cli_support::output;
 use polyfs_command_line::output_format::OutputFormat;
 use polyfs_command_line::{docker_options, recovery_options};
+use polyfs_daemon::encryption::{self, KeyError};
 use polyfs_daemon::offline;
 use polyfs_net::runtime::Net as _;
 use polyfs_recovery::{self as recovery, Inventory};
@@ -25,7 +26,7 @@ use super::maintenance;
 use super::report::Report;
 use super::survivors::{Members, Survivors};
 use crate::reporter::Reporter;
-use crate::{cluster, recover, stopped_nodes};
+use crate::{cluster, recover, report_file, stopped_nodes};
 
 /// How long to look for other survivors. Each has a running node or this command, except for a moment in between.
 const SEARCH_TIME: Duration = Duration::from_secs(15);
@@ -51,8 +52,10 @@ struct Agreement {
 pub(crate) fn run(host: &LocalHost, options: &docker_options::Recover) -> anyhow::Result<()> {
     let (maintenance, tool) = (host.maintain()?, host.tool());
     let all = host.disks()?.into_iter().map(|it| it.data);
-    let (mut readable, lost): (Vec<_>, Vec<_>) =
-        all.partition(|it| offline::is_member(it).unwrap_or(false));
+    let (mut readable, lost): (Vec<_>, Vec<_>) = all.partition(|it| {
+        offline::is_member(it).unwrap_or(false)
+            && encryption::unlock(it).err() != Some(KeyError::SlotsLost)
+    });
     if readable.is_empty() {
         readable = lost;
     } else {
@@ -237,7 +240,9 @@ fn survivor_of(node_address: &str) -> String {
 fn commit(maintenance: &Maintenance, survivors: &mut Survivors) -> anyhow::Result<()> {
     if survivors.members().len() > 1 {
         for (address, report) in survivors.reports() {
-            maintenance.write_for_recovery(&report_name(address), &|file| report.copy_to(file))?;
+            maintenance.write_for_recovery(&report_name(address), &|file| {
+                report.copy_to(&mut report_file::Writer::new(file, encryption::keys())?)
+            })?;
         }
         maintenance.save_for_recovery(COMMITTED, &recovery::to_file(survivors.members()))?;
     }
