@@ -147,14 +147,15 @@ fn finish_turn(
     granted
 }
 
-/// The most round trips that two mounts need to pass a lock and a changed file between them.
-fn slowest_handover(is_contended: bool) -> u128 {
+/// The round trips that two mounts need to pass a lock and a changed file between them: at most, and at most once they
+/// have stopped using delegations, whose return takes longer.
+fn slowest_handover(is_contended: bool) -> [u128; 2] {
     let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
     let files = [0, 1].map(|mount| open(&mut cluster, mount, ino));
     let locking = start_lock(&mut cluster, ino, PROGRAMS[0], LockKind::Exclusive);
     finish_turn(&mut cluster, 0, files[0], locking, 0);
-    let mut slowest = 0;
-    for turn in 1..10 {
+    let mut trips = Vec::new();
+    for turn in 1..30 {
         let mount = usize::from(turn % 2);
         let (holder, next) = (PROGRAMS[1 - mount], PROGRAMS[mount]);
         let waiting =
@@ -167,17 +168,15 @@ fn slowest_handover(is_contended: bool) -> u128 {
             start_lock(&mut cluster, ino, next, LockKind::Exclusive)
         });
         let granted = finish_turn(&mut cluster, mount, files[mount], locking, turn);
-        // By then both mounts have seen a recall.
-        if turn > 2 {
-            slowest = slowest.max(granted.since(began).as_millis());
-        }
+        trips.push(granted.since(began).as_millis());
     }
-    slowest
+    // After two turns, both mounts have seen a recall.
+    [2, 20].map(|from| trips[from..].iter().copied().max().unwrap())
 }
 
 #[test]
 fn the_lease_moves_with_the_lock() {
-    assert_eq!([true, false].map(slowest_handover), [2, 2]);
+    assert_eq!([true, false].map(slowest_handover), [[2, 2], [4, 2]]);
 }
 
 #[test]
