@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// The harness's long profile instead of its quick one
     #[arg(long)]
     full: bool,
-    /// What to compare with; `deferred` and `tls` are further PolyFS clusters, and `glusterfs-db` (topology only) is tuned for databases [default: glusterfs; for topology also glusterfs-db and cephfs; for ratios also cephfs and moosefs]
+    /// What to compare with; `deferred`, `tls` and `encrypted` are further PolyFS clusters, and `glusterfs-db` (topology only) is tuned for databases [default: glusterfs; for topology also glusterfs-db and cephfs; for ratios also cephfs and moosefs]
     #[arg(long, value_delimiter = ',', value_parser = PEERS)]
     peers: Vec<String>,
     /// Only these rows of `ratios` or `topology`, such as pgbench,sqlite-wal
@@ -118,10 +118,11 @@ impl Arguments {
 
 /// What the harness needs before it can fetch the other programs.
 const PACKAGES: [&str; 5] = ["python3", "iproute2", "gcc", "libc6-dev", "git"];
-const PEERS: [&str; 8] = [
+const PEERS: [&str; 9] = [
     "bindfs",
     "deferred",
     "tls",
+    "encrypted",
     "glusterfs",
     "glusterfs-db",
     "cephfs",

@@ -18,7 +18,7 @@ OTHERS: dict[str, type[Filesystem]] = {
     "moosefs": MooseFs,
     "seaweedfs": SeaweedFs,
 }
-NAMES = ["polyfs", "deferred", "tls", *OTHERS]
+NAMES = ["polyfs", "deferred", "tls", "encrypted", *OTHERS]
 
 
 def create(name: str, home: Path, binary: Path) -> Filesystem:
@@ -28,4 +28,6 @@ def create(name: str, home: Path, binary: Path) -> Filesystem:
         return PolyFs(name, home, binary, "127.1.5", metadata="deferred")
     if name == "tls":
         return PolyFs(name, home, binary, "10.77.6", has_secret=True, is_bridged=True)
+    if name == "encrypted":
+        return PolyFs(name, home, binary, "127.1.9", has_disk_key=True)
     return OTHERS[name](name, home)

@@ -27,6 +27,7 @@ class PolyFs(Filesystem):
         *,
         metadata: str = "durable",
         has_secret: bool = False,
+        has_disk_key: bool = False,
         is_bridged: bool = False,
         has_metrics: bool = False,
         database: str | None = None,
@@ -37,14 +38,17 @@ class PolyFs(Filesystem):
         self.hosts = {f"node{number}": f"{network}.{number}" for number in (1, 2, 3)}
         self.gateway = f"{network}.254"
         self.waypoint = f"{self.gateway}:{WAYPOINT_PORT}"
-        self.secret: list[Word] = []
-        if has_secret:
-            file = self.runtime / "secret"
-            file.touch(0o600)
-            file.write_text(run(binary, "secret", "new"))
-            self.secret = ["--secret-file", file]
+        self.secret = self.create_secret("secret") if has_secret else []
+        self.disk_key = self.create_secret("disk-key") if has_disk_key else []
         if is_bridged:
             self.create_bridge()
+
+    def create_secret(self, name: str) -> list[Word]:
+        """Returns the flag `--NAME-file` for it."""
+        file = self.runtime / name
+        file.touch(0o600)
+        file.write_text(run(self.binary, "secret", "new"))
+        return [f"--{name}-file", file]
 
     def create_bridge(self) -> None:
         run("ip", "link", "add", "switch", "up", "type", "bridge")
@@ -83,7 +87,7 @@ class PolyFs(Filesystem):
     def start_node(self, node: str) -> None:
         host = self.hosts[node]
         http = ["--http", f"{host}:{HTTP_PORT}"] if self.has_metrics else []
-        command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http)
+        command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http, *self.disk_key)
         self.serve(node, *command)
 
     def start_servers(self) -> None:

@@ -67,7 +67,7 @@ fn bar(metric: &Metric, target: &str, baseline: usize) -> Option<String> {
     let length = metric.share_of_best(target)? * BAR_LENGTH;
     let value = rounded(metric.median(target)?);
     let colour = match target {
-        "polyfs" | "deferred" | "tls" => "#1f6fc4",
+        "polyfs" | "deferred" | "tls" | "encrypted" => "#1f6fc4",
         "moosefs" | "seaweedfs" => "#c8c8c8",
         _ => "#707070",
     };

@@ -7,12 +7,13 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 
 /// Each target's name in the results and its heading, in the order of the columns.
-const TARGETS: [(&str, &str); 9] = [
+const TARGETS: [(&str, &str); 10] = [
     ("native", "local disk"),
     ("bindfs", "bindfs"),
     ("polyfs", "PolyFS"),
     ("deferred", "PolyFS deferred"),
     ("tls", "PolyFS TCP+TLS"),
+    ("encrypted", "PolyFS encrypted"),
     ("glusterfs", "GlusterFS"),
     ("cephfs", "CephFS"),
     ("moosefs", "MooseFS"),
