@@ -264,6 +264,9 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     if test.id.starts_with("takeover-") || test.id == database_volumes::ALL_OUTAGES.id {
         install::databases()?;
     }
+    if test.id == "notify-programs" {
+        install::watchers()?;
+    }
     if test.id == "backup-bench" {
         install::restic()?;
     }

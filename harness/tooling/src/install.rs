@@ -43,6 +43,11 @@ const VALKEY: Tool = Tool {
     name: "valkey-server",
     version: "9.1.0",
 };
+/// Watches a volume in the test of notifications, from conda-forge.
+const TRAEFIK: Tool = Tool {
+    name: "traefik",
+    version: "3.7.1",
+};
 /// The linter of the release workflow, from conda-forge.
 const ACTIONLINT: Tool = Tool {
     name: "actionlint",
@@ -193,6 +198,18 @@ pub fn databases() -> Result<()> {
         "cannot install Valkey from conda-forge; install micromamba"
     );
     unpack(DATABASES)
+}
+
+/// Installs Traefik and rsyslog into the cache. Only a long test needs them.
+pub fn watchers() -> Result<()> {
+    ensure!(
+        cache().join("bin").join(TRAEFIK.name).is_file() || fetch_built(&TRAEFIK, TRAEFIK.name),
+        "cannot install Traefik from conda-forge; install micromamba"
+    );
+    unpack(&[Server {
+        packages: &["rsyslog"],
+        dependencies: "^lib",
+    }])
 }
 
 /// Installs SeaweedFS into the cache.

@@ -19,6 +19,7 @@ mod docker_volumes;
 mod doctor;
 mod durability;
 mod elastic;
+mod encryption;
 mod entries;
 mod erasure;
 mod exclusive;
@@ -43,6 +44,7 @@ mod maintenance_memory;
 mod memory;
 mod metrics;
 mod mirrors;
+mod notifications;
 mod operate;
 mod outage;
 mod packages;
@@ -130,6 +132,11 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &deferred::MODES,
     &copy::COPY,
     &watch::WATCH,
+    &notifications::EVENTS,
+    &notifications::FAULTS,
+    &encryption::IMAGE,
+    &encryption::KEYS,
+    &encryption::GOCRYPTFS,
     &trace::TRACE,
     &shares::SMB,
     &shares::NFS,
@@ -296,6 +303,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
+    &encryption::CONVERSION,
+    &notifications::PROGRAMS,
     &policies::OBSTACLES,
     &policies::COPY_ONLY,
     &policies::CHURN,

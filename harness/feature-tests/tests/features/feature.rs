@@ -46,6 +46,7 @@ pub(super) enum Feature {
     Copies,
     CopyOnlyNodes,
     Encryption,
+    Notifications,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -90,6 +91,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Copies, 30),
     (Feature::CopyOnlyNodes, 30),
     (Feature::Encryption, 35),
+    (Feature::Notifications, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -261,6 +263,15 @@ pub(super) const MARKS: &Table = &[
             "delegated lock reclaimed",
             "lock lost to a released one",
             "absent mount revoked",
+        ],
+    ),
+    (
+        "notifications",
+        &[
+            "changes noticed",
+            "changes noticed with a token",
+            "changes noticed in a clone",
+            "deferred changes noticed",
         ],
     ),
     (

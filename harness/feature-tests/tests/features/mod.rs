@@ -31,6 +31,7 @@ mod lost_pool;
 mod maintenance;
 mod model;
 mod mount;
+mod notifications;
 mod offline;
 mod outage;
 mod pending;

@@ -65,7 +65,7 @@ pub(super) struct OpenFile {
 pub(super) struct Mount {
     cluster: Rc<Cluster>,
     process: Process,
-    root: Ino,
+    pub(super) root: Ino,
     pub(super) machine: Machine,
     pub(super) client: ClientHandle,
 }
