@@ -1,6 +1,7 @@
 """Tests inotify events for other mounts' changes: notifications.py BINARY TOOLS CASE.
 
 It runs like mirrors.py. Programs watch the mount `a`, and changes go through `b`.
+The case `mounted` uses existing mounts of those names.
 """
 
 import contextlib
@@ -427,4 +428,9 @@ def check_programs() -> None:
 
 if __name__ == "__main__":
     CASES = {"events": check_events, "faults": check_faults, "programs": check_programs}
-    main(CASES[CASE])
+    if CASE == "mounted":
+        await_events("a", "b")
+        check_kinds()
+        check_surroundings()
+    else:
+        main(CASES[CASE])

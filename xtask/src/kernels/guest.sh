@@ -23,6 +23,15 @@ exercise() {
     --limit-space "$quota 8KiB" --restore-space "$quota none" "${options[@]}"
 }
 
+# Tests the events, and then runs the exerciser beside them.
+notify() {
+  local option="/polyfs volume set default --waypoint $waypoint --notify" failed=0
+  $option || return
+  (cd /tmp && python3 /scripts/notifications.py /polyfs - mounted) || failed=1
+  [ ! -x /polyfs-jepsen ] || exercise || failed=1
+  $option=false && return $failed
+}
+
 run() {
   case $1 in
     posix-tour) mkdir /tmp/a/tour && bash -euo pipefail /scripts/posix-tour.sh /tmp/a/tour ;;
@@ -30,6 +39,7 @@ run() {
     automount) (cd "$(mktemp -d)" && python3 /scripts/automount.py autofs /polyfs "$waypoint") ;;
     coherence) python3 /scripts/coherence.py /tmp/a /tmp/b /polyfs "$waypoint" ;;
     exercise) exercise ;;
+    notify) notify ;;
     oom-group) python3 /scripts/oom_group.py ;;
     keeper-*) keeper "${1#keeper-}" ;;
     *) mkdir "/tmp/a/$1" && python3 "/scripts/$1.py" "/tmp/a/$1" "/tmp/b/$1" ;;
@@ -45,7 +55,7 @@ done
 if [ $# = 0 ]; then
   set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
   # The arm64 guest has no exerciser, and the OOM killer is the same there.
-  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise oom-group
+  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise notify oom-group
   set -- "$@" coherence
 fi
 failed=0
