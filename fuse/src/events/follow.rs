@@ -228,7 +228,12 @@ impl Relay<'_> {
         let is_cached = |ino| events.is_cached(events.numbers.number(ino));
         let is_own = |session| events.sessions.lock().contains(&session);
         let notices = self.follower.take_notices(&is_cached, &is_own);
-        self.queue.extend(notices.into_iter().map(|it| (it, 0)));
+        // A repeated touch looks up the inode's new name, after which the kernel would refuse that name's own event.
+        let (touches, names): (VecDeque<_>, _) = (self.queue.drain(..))
+            .chain(notices.into_iter().map(|it| (it, 0)))
+            .partition(|(notice, _)| matches!(notice, Notice::Touched(..)));
+        self.queue = names;
+        self.queue.extend(touches);
         if self.follower.names().is_incomplete()
             && !std::mem::replace(&mut self.has_warned_of_names, true)
         {
