@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// The flags whose value is optional and needs `=`.
-const SWITCHES: [&str; 2] = ["--local", "--exclusive"];
+const SWITCHES: [&str; 3] = ["--local", "--exclusive", "--notify"];
 const WORDS: [&str; 8] = ["true", "false", "yes", "no", "on", "off", "1", "0"];
 /// These are also likely names, so they are values only where no operand is missing.
 const LETTERS: [&str; 4] = ["t", "f", "y", "n"];
@@ -77,7 +77,7 @@ mod tests {
                 let long = format!("--{}", flag.get_long().unwrap_or_default());
                 assert_eq!(
                     flag.is_require_equals_set(),
-                    SWITCHES.contains(&&*long),
+                    SWITCHES.contains(&&*long) && flag.get_action().takes_values(),
                     "{long}"
                 );
             }
