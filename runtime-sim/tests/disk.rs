@@ -397,7 +397,11 @@ fn a_full_disk_refuses_what_needs_room_and_nothing_else() {
 #[test]
 fn bits_rot_and_writes_go_astray_without_a_word() {
     for seed in 0..20 {
-        on_a_disk(seed, async move |world, machine, dir| {
+        on_a_disk(seed, async move |world, machine, _| {
+            // Decryption would spread the damage.
+            world.encrypt_disks(false);
+            machine.crash();
+            let dir = boot(&world, &machine).await;
             let disk = dir.open("log-1", CREATE).unwrap();
             dir.sync().unwrap();
             disk.write_at(0, &[0x55; 5 * 4096]).unwrap();

@@ -15,6 +15,7 @@ use polyfs_sim_tests::cluster::testbed::purge_logs;
 use crate::nodes::digests::compare;
 use crate::nodes::rollback::{three_nodes, wait};
 use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::{once, time};
 
@@ -300,7 +301,7 @@ fn only_the_logs_that_pin_space_are_purged() {
 /// Damages the pages that consist of `byte`.
 fn damage(cluster: &Cluster, node: u64, byte: u8) {
     let (dir, mut count) = (&cluster.dirs[&node], 0);
-    for (page, bytes) in dir.image("data-0000").chunks(PAGE).enumerate() {
+    for (page, bytes) in dir.plain_image("data-0000").chunks(PAGE).enumerate() {
         if bytes[..64] == [byte; 64] {
             dir.flip("data-0000", page * PAGE + 10, 1);
             count += 1;

@@ -24,6 +24,7 @@ use polyfs_store::memory::{MemoryDir, Rng};
 use polyfs_store::wal::LogConfig;
 
 use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{Fabric, data_dir, disk, each, once, restarted, sample, time};
 
@@ -190,7 +191,7 @@ fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
         cluster.converge().await;
         let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
         cluster.nodes[&victim].checkpoint().await.expect("it works");
-        let image = cluster.dirs[&victim].image("data-0000");
+        let image = cluster.dirs[&victim].plain_image("data-0000");
         let at = image
             .windows(64)
             .position(|w| w == [b'R'; 64])
@@ -244,7 +245,7 @@ async fn put_payloads(cluster: &Cluster) {
 /// Kills a node and flips bits in the payloads of its log. Its last checkpoint does not cover all of them.
 async fn damage_payloads(cluster: &mut Cluster, victim: u64) {
     cluster.kill(victim).await;
-    let image = cluster.dirs[&victim].image("data-0000");
+    let image = cluster.dirs[&victim].plain_image("data-0000");
     for (page, bytes) in image.chunks(4096).enumerate() {
         if bytes[..64] == [b'R'; 64] {
             cluster.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);
@@ -423,7 +424,7 @@ fn an_unreadable_block_retires_one_replica_and_the_node_restarts() {
         cluster.converge().await;
         let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
         cluster.nodes[&victim].checkpoint().await.expect("it works");
-        let image = cluster.dirs[&victim].image("data-0000");
+        let image = cluster.dirs[&victim].plain_image("data-0000");
         let mut pages = image.chunks(4096);
         let page = pages.position(|bytes| bytes[..64] == [b'R'; 64]);
         let offset = page.expect("it is there") * 4096;
@@ -465,7 +466,7 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
         }
         let victim = cluster.leader(GROUP).expect("somebody leads");
         cluster.nodes[&victim].checkpoint().await.expect("it works");
-        let image = cluster.dirs[&victim].image("data-0000");
+        let image = cluster.dirs[&victim].plain_image("data-0000");
         for (page, bytes) in image.chunks(4096).enumerate() {
             if bytes[..64] == [b'R'; 64] {
                 cluster.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);

@@ -19,6 +19,7 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::vfs::Call;
 
 use crate::nodes::support::cluster::{Cluster, leave_free};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::once;
 use crate::nodes::support::time::sleep;
@@ -144,7 +145,7 @@ fn fsck_finds_damaged_old_pages_and_they_are_repaired() {
             .leader(polyfs_schema::ids::GroupId(3))
             .expect("it has a leader");
         let dir = &cluster.dirs[&victim];
-        for (page, bytes) in dir.image("data-0000").chunks(4096).enumerate() {
+        for (page, bytes) in dir.plain_image("data-0000").chunks(4096).enumerate() {
             if bytes[..64] == [BYTE; 64] {
                 dir.flip("data-0000", page * 4096 + 10, 1);
             }

@@ -24,6 +24,7 @@ use polyfs_server::offline::{Image, held_shards, rebuild, resealed_layouts};
 use polyfs_store::disk::Dir as _;
 
 use crate::nodes::support::cluster::{Cluster, name, store_config};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::{data_dir, each, once, restarted, seeds, time};
 
 type Files = BTreeMap<String, Vec<u8>>;
@@ -376,7 +377,7 @@ fn salvage_takes_a_damaged_page_from_another_replica_or_names_it() {
         for node in [1_u8, 2] {
             let dir = &cluster.dirs[&node.into()];
             let page = dir
-                .image("data-0000")
+                .plain_image("data-0000")
                 .chunks(4096)
                 .position(|it| it == [node; 4096]);
             dir.flip("data-0000", page.unwrap() * 4096, 0x80);

@@ -14,6 +14,7 @@ use polyfs_schema::request::{
 
 use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::handmade::{bootstrap_cluster, outside};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::masterless::{DATA, NODES, chunk, request};
 use crate::nodes::support::{once, time};
 
@@ -123,7 +124,10 @@ fn a_damaged_follower_refuses() {
     once(async || {
         let (cluster, follower, position) = serving(3).await;
         let disk = &cluster.dirs[&follower];
-        let at = disk.image("data-0000").iter().position(|byte| *byte == 1);
+        let at = disk
+            .plain_image("data-0000")
+            .iter()
+            .position(|byte| *byte == 1);
         disk.flip("data-0000", at.expect("the extent was written"), 4);
         assert_eq!(served(&cluster, follower, position).await, None);
     });

@@ -18,6 +18,7 @@ use polyfs_schema::shard::{ShardCounts, ShardError};
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
 use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::masterless::chunk;
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::time::{Instant, sleep};
@@ -131,7 +132,7 @@ fn scrub_marks_a_damaged_shard() {
         put(&client, 0, &SHARD).await.unwrap();
         put(&client, 1, &[1; 4096]).await.unwrap();
         let at = disk
-            .image("data-0000")
+            .plain_image("data-0000")
             .iter()
             .position(|byte| *byte == SHARD[0]);
         disk.flip("data-0000", at.unwrap(), 4);

@@ -16,6 +16,7 @@ use crate::nodes::pool_life::{
     CONTENT, access, assert_intact, filled, pause, purge, regions, unmount,
 };
 use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::mount::read_write;
 use crate::nodes::support::{each, once, time};
 
@@ -42,7 +43,7 @@ async fn damaged(nodes: u64, replicas: Replicas) -> (Cluster, GroupId, u64) {
     pause(10).await;
     let group = regions(&cluster, created.expect("it is created").id)[0];
     let node = cluster.leader(group).expect("it has a leader");
-    let image = cluster.dirs[&node].image("data-0000");
+    let image = cluster.dirs[&node].plain_image("data-0000");
     for (page, bytes) in image.chunks(4096).enumerate() {
         if bytes[..64] == [b'R'; 64] {
             cluster.dirs[&node].flip("data-0000", page * 4096 + 10, 1);

@@ -7,6 +7,7 @@ use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal;
 
 use crate::nodes::support::cluster::{Cluster, name, store_config};
+use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{data_dir, each, once, time};
 
@@ -34,7 +35,7 @@ fn last_batch(dir: &MemoryDir) -> Option<LastBatch> {
         {
             continue;
         }
-        let image = dir.image(&name);
+        let image = dir.plain_image(&name);
         for at in (BLOCK..image.len()).step_by(BLOCK) {
             if image[at..at + 8] == *b"PolyFSwb" {
                 let sequence = number(&image[at..], 40);
@@ -47,7 +48,7 @@ fn last_batch(dir: &MemoryDir) -> Option<LastBatch> {
     }
     let (sequence, segment, at, end) = last?;
     let file = format!("log-{segment:04}");
-    let image = dir.image(&file);
+    let image = dir.plain_image(&file);
     Some(LastBatch {
         sequence,
         file,
@@ -62,14 +63,14 @@ fn tear(dir: &MemoryDir) {
     let mut last = last_batch(dir).expect("the log has a batch");
     last.image.copy_within(last.at..last.at + 84, last.end);
     last.image[last.end + 83] ^= 1;
-    dir.put_image(&last.file, last.image);
+    dir.put_plain_image(&last.file, &last.image);
 }
 
 /// Removes the last batch of the log, as if the disk had acknowledged it without writing it.
 pub(crate) fn forget(dir: &MemoryDir) {
     let mut last = last_batch(dir).expect("the log has a batch");
     last.image[last.at..last.end].fill(0);
-    dir.put_image(&last.file, last.image);
+    dir.put_plain_image(&last.file, &last.image);
 }
 
 /// The index of the group's last entry in the log.

@@ -8,6 +8,7 @@
 pub(crate) mod cluster;
 mod fabric;
 pub(crate) mod handmade;
+pub(crate) mod images;
 pub(crate) mod masterless;
 pub(crate) mod mount;
 pub(crate) mod time;
