@@ -215,6 +215,8 @@ where
 {
     let disk = disk.cloned();
     let world = async move |world: World| {
+        // The images move between runs, whose seeds differ.
+        world.encrypt_disks(false);
         let machine = world.machine("one");
         if let Some(image) = &disk {
             machine.disk().insert(image);
