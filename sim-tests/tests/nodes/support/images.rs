@@ -23,7 +23,9 @@ impl PlainImages for MemoryDir {
         let stored = self.image(name);
         let mut plain = vec![0; stored.len()];
         let read = cipher(self, name).read(0, &mut plain, &|offset, buffer| {
-            buffer.copy_from_slice(&stored[usize::try_from(offset).unwrap()..][..buffer.len()]);
+            buffer.copy_from_slice(
+                &stored[usize::try_from(offset).expect("it is small")..][..buffer.len()],
+            );
             Ok(())
         });
         read.expect("it is in memory");
