@@ -25,11 +25,11 @@ exercise() {
 
 # Tests the events, and then runs the exerciser beside them.
 notify() {
-  local option="/polyfs volume set default --waypoint $waypoint --notify" failed=0
-  $option || return
+  local set=(/polyfs volume set default --waypoint "$waypoint") failed=0
+  "${set[@]}" --notify || return
   (cd /tmp && python3 /scripts/notifications.py /polyfs - mounted) || failed=1
   [ ! -x /polyfs-jepsen ] || exercise || failed=1
-  $option=false && return $failed
+  "${set[@]}" --notify=false && return "$failed"
 }
 
 run() {
