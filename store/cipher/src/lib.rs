@@ -3,13 +3,15 @@
 //! Nothing here is generic, so the code of the ciphers is compiled once, at this crate's optimisation level.
 #![warn(missing_docs)]
 
+mod xts;
+
 use std::fmt;
 
-use aes::Aes256;
 use aes::cipher::KeyInit as _;
 use aes_kw::KwAes256;
-use xts_mode::{Xts128, get_tweak_default};
 use zeroize::Zeroizing;
+
+pub use self::xts::SectorCipher;
 
 /// The length of a [`Key`].
 pub const KEY_BYTES: usize = 32;
@@ -86,42 +88,6 @@ impl Key {
     }
 }
 
-/// AES-256-XTS (IEEE 1619).
-pub struct SectorCipher(Xts128<Aes256>);
-
-impl SectorCipher {
-    /// A cipher with two independent keys.
-    #[must_use]
-    pub fn new(data: &Key, tweak: &Key) -> Self {
-        let [data, tweak] = [data, tweak].map(|key| Aes256::new((&*key.0).into()));
-        Self(Xts128::new(data, tweak))
-    }
-
-    /// Encrypts sector `number`, or its beginning. Bytes after the last whole unit stay as they are.
-    pub fn encrypt(&self, number: u64, sector: &mut [u8]) {
-        let units = sector.as_chunks_mut::<UNIT_BYTES>().0.as_flattened_mut();
-        if !units.is_empty() {
-            self.0
-                .encrypt_sector(units, get_tweak_default(number.into()));
-        }
-    }
-
-    /// The inverse of [`Self::encrypt`], except that a unit of zeros stays zero: it was never written.
-    pub fn decrypt(&self, number: u64, sector: &mut [u8]) {
-        let is_hole = |unit: &[u8; UNIT_BYTES]| *unit == [0; UNIT_BYTES];
-        let units = sector.as_chunks_mut::<UNIT_BYTES>().0;
-        if units.iter().all(is_hole) {
-            return;
-        }
-        let holes = Vec::from_iter((0..units.len()).filter(|at| is_hole(&units[*at])));
-        let tweak = get_tweak_default(number.into());
-        self.0.decrypt_sector(units.as_flattened_mut(), tweak);
-        for at in holes {
-            units[at] = [0; UNIT_BYTES];
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,6 +136,24 @@ mod tests {
             assert_eq!(sector, bytes(encrypted));
             cipher.decrypt(number, &mut sector);
             assert_eq!(sector, bytes(plain));
+        }
+    }
+
+    #[test]
+    fn sectors_of_every_length_match_the_mode_with_single_blocks() {
+        let keys = ["data", "tweak"].map(Key::from_text);
+        let cipher = SectorCipher::new(&keys[0], &keys[1]);
+        let [data, tweak] = keys.each_ref().map(|it| aes::Aes256::new((&*it.0).into()));
+        let reference = xts_mode::Xts128::new(data, tweak);
+        for units in 1..=256 {
+            let (number, mut plain) = (u64::MAX / units as u64, vec![0; units * UNIT_BYTES]);
+            keys[0].apply_stream(number / 2, &mut plain);
+            let (mut sector, mut expected) = (plain.clone(), plain.clone());
+            cipher.encrypt(number, &mut sector);
+            reference.encrypt_sector(&mut expected, xts_mode::get_tweak_default(number.into()));
+            assert_eq!(sector, expected);
+            cipher.decrypt(number, &mut sector);
+            assert_eq!(sector, plain);
         }
     }
 
