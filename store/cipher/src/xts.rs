@@ -64,7 +64,11 @@ impl SectorCipher {
 }
 
 fn apply(masks: &[Unit], units: &mut [Unit]) {
-    for (byte, mask) in units.as_flattened_mut().iter_mut().zip(masks.as_flattened()) {
+    for (byte, mask) in units
+        .as_flattened_mut()
+        .iter_mut()
+        .zip(masks.as_flattened())
+    {
         *byte ^= mask;
     }
 }

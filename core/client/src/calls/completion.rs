@@ -171,6 +171,10 @@ fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: 
         Owner::Map(ino) => grant::on_map(&mut parts.content_context(), ino, answer),
         Owner::Job(ino, _) => batched::on_response(parts, ino, retired, answer, route),
         Owner::Batch(ino, batch) => {
+            if matches!(answer, Answer::Data(Ok(_))) {
+                let (pacer, now) = (&mut parts.files.copy_pacer, parts.env.now.mono);
+                pacer.completed(now, retired.submitted, retired.payload_len);
+            }
             commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)
         }
         Owner::Prefetch(id) => {

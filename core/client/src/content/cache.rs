@@ -8,7 +8,7 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, without_set_id};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
-use polyfs_schema::limits::{COMMITS_EXPECTED_FOR, SHORT_BYTES_MAX};
+use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, LeaseKind};
@@ -16,6 +16,7 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome};
 use polyfs_schema::volume::Setting;
 
+use super::copy_pace::CopyPacer;
 use super::disk_lookups::DiskLookups;
 use super::file::{FileState, SyncWaiter};
 use super::leader_table::Leaders;
@@ -117,8 +118,7 @@ pub(crate) struct ContentCache {
     pub(super) writes: u64,
     /// When write-back last made progress.
     pub(super) saved: Instant,
-    /// Until then, programs are expected to wait for further short writes.
-    pub(super) commits_until: Instant,
+    pub(crate) copy_pacer: CopyPacer,
     /// When the open requests were last scanned for progress.
     pub(super) refreshed: Instant,
     /// Running lookups of `security.capability`.
@@ -136,7 +136,7 @@ impl ContentCache {
     pub(super) fn note_awaited(&mut self, ino: Ino, now: Instant) {
         let back = &self.file(ino).back;
         if (1..=SHORT_BYTES_MAX).contains(&(back.dirty.len() + back.in_flight.len())) {
-            self.commits_until = now + COMMITS_EXPECTED_FOR;
+            self.copy_pacer.note_commit(now);
         }
     }
 

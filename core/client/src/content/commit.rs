@@ -206,7 +206,7 @@ pub(super) fn extend_write_back(cx: &mut ContentContext<'_>, ino: Ino) {
 fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
     let is_distant = cx.env.links.longest_round_trip() > LONG_ROUND_TRIP;
     let pieces_max = PIECES_IN_FLIGHT * if is_distant { 2 } else { 1 };
-    let is_beside_commits = cx.env.now.mono < cx.files.commits_until;
+    let pace = cx.files.copy_pacer.pace(cx.env.now.mono);
     loop {
         let Some(file) = cx.files.by_ino.get_mut(&ino) else {
             return;
@@ -219,8 +219,7 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         };
         let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
         if running.outstanding < pieces_max + u32::from(running.op.is_some())
-            && let Some((owner, piece)) =
-                running.next_piece(ino, content, cx.regions, is_beside_commits)
+            && let Some((owner, piece)) = running.next_piece(ino, content, cx.regions, pace)
         {
             match data_op(content, fence, tail.id(), piece) {
                 None => running.fail(Failed::Error(FsError::Io)),

@@ -6,6 +6,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::ContentOp;
 
+use super::copy_pace::Pace;
 use super::inode::Content;
 use super::pipeline::Pipeline;
 use super::plan::{Piece, Plan};
@@ -52,7 +53,7 @@ impl Job {
         ino: Ino,
         content: &Content,
         regions: &RegionMap,
-        is_beside_commits: bool,
+        pace: Option<Pace>,
     ) -> Option<(Owner, Piece)> {
         let regions = self.combines.then_some(regions);
         if !self.is_pipelining {
@@ -62,9 +63,10 @@ impl Job {
             }
             return Some((self.owner(ino), piece));
         }
+        let in_flight = self.outstanding.saturating_sub(self.op.is_some().into());
         let (batch, piece) = self
             .pipeline
-            .next_piece(content, regions, is_beside_commits)?;
+            .next_piece(content, regions, pace, in_flight)?;
         Some((Owner::Batch(ino, batch), piece))
     }
 

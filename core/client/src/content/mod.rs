@@ -10,6 +10,7 @@ pub(super) mod cache;
 pub(super) mod commit;
 pub(super) mod context;
 mod copy;
+mod copy_pace;
 pub(super) mod deferred_files;
 mod dirty;
 mod disk_lookups;

@@ -12,6 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::Timestamp;
 
+use super::copy_pace::Pace;
 use super::inode::Content;
 use super::plan::{Piece, Plan, Step, append_runs};
 use super::{plan, scatter};
@@ -93,26 +94,23 @@ impl Pipeline {
 
     /// The next piece to send, and its batch. With `regions`, small writes are combined.
     ///
-    /// Beside commits, new chunks are sent in parts, because a commit cannot overtake a log entry. Others are not, since a
-    /// partial overwrite of a sealed chunk must first restore it.
+    /// Only new chunks are paced, since a partial overwrite of a sealed chunk must first restore it.
     pub(super) fn next_piece(
         &mut self,
         content: &Content,
         regions: Option<&RegionMap>,
-        is_beside_commits: bool,
+        pace: Option<Pace>,
+        in_flight: u32,
     ) -> Option<(u64, Piece)> {
         let batch = self.batches.iter_mut().find(|it| !it.unsent.is_empty())?;
-        let mut piece = batch
-            .unsent
-            .pop_front_if(|it| content.map.find(it.chunk).is_some())?;
-        let is_new = content
-            .map
-            .find(piece.chunk)
-            .is_some_and(|run| !run.written);
-        if is_beside_commits
-            && is_new
-            && let Some(rest) = piece.shorten()
-        {
+        let next = batch.unsent.front()?;
+        let is_new = !content.map.find(next.chunk)?.written;
+        let pace = pace.filter(|_| is_new && Pace::covers(next.row_bytes()));
+        if pace.is_some_and(|it| in_flight as usize >= it.pieces) {
+            return None;
+        }
+        let mut piece = batch.unsent.pop_front()?;
+        if let Some(rest) = pace.and_then(|it| piece.shorten(it.piece_bytes)) {
             batch.unsent.push_front(rest);
             batch.unacknowledged += 1;
         }

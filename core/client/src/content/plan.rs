@@ -5,9 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_schema::limits::{
-    CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX, PAGE_BYTES, SHORT_BYTES_MAX,
-};
+use polyfs_schema::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX, PAGE_BYTES};
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, ChunkRange, ContentOp};
 use polyfs_schema::time::Timestamp;
@@ -53,16 +51,22 @@ impl Piece {
         taken
     }
 
-    /// Cuts a long write to the smallest of equal parts that still count as bulk data, and returns the rest.
-    pub(super) fn shorten(&mut self) -> Option<Self> {
+    /// The length of a contiguous write; zero for other pieces.
+    pub(super) fn row_bytes(&self) -> usize {
+        let PieceWhat::Row(_, parts) = &self.what else {
+            return 0;
+        };
+        parts.iter().map(Bytes::len).sum()
+    }
+
+    /// Cuts a long write to the first of equal parts with about `bytes_min` or more, and returns the rest.
+    pub(super) fn shorten(&mut self, bytes_min: usize) -> Option<Self> {
+        let bytes = self.row_bytes();
         let PieceWhat::Row(offset, parts) = &mut self.what else {
             return None;
         };
-        let (start, bytes) = (
-            *offset as usize,
-            parts.iter().map(Bytes::len).sum::<usize>(),
-        );
-        let count = Some(bytes / (SHORT_BYTES_MAX + 2 * PAGE_BYTES)).filter(|it| *it > 1)?;
+        let start = *offset as usize;
+        let count = Some(bytes / bytes_min).filter(|it| *it > 1)?;
         let cut = (start + bytes / count) / PAGE_BYTES * PAGE_BYTES;
         let (mut room, mut rest) = (cut - start, Vec::new());
         for part in parts.iter_mut() {
@@ -534,29 +538,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shortened_pieces_have_the_same_bytes_and_remain_bulk_data() {
+    fn shortened_pieces_have_the_same_bytes_and_the_requested_size() {
         let sizes = proptest::collection::vec(40_000..280_000_usize, 2..=3);
-        check_property(64, (0..200_000_u64, sizes), |(start, sizes)| {
-            let buffers = Vec::from_iter(
-                (1..)
-                    .zip(sizes)
-                    .map(|(fill, size)| Bytes::from(vec![fill; size])),
-            );
-            let what = PieceWhat::Row(in_chunk(start), buffers.clone());
-            let (mut next, mut sent) = (Some(Piece { chunk: 0, what }), Vec::new());
-            let whole = join(&buffers);
-            while let Some(mut piece) = next {
-                next = piece.shorten();
-                let PieceWhat::Row(offset, parts) = piece.what else {
-                    panic!("a row stays one")
-                };
-                let part = join(&parts);
-                assert_eq!(u64::from(offset), start + sent.len() as u64);
-                assert!(part.len() > SHORT_BYTES_MAX || part.len() == whole.len());
-                assert!(part.len() < 2 * (SHORT_BYTES_MAX + 2 * PAGE_BYTES));
-                sent.extend_from_slice(&part);
-            }
-            assert!(sent == whole);
-        });
+        check_property(
+            64,
+            (0..200_000_u64, sizes, 32..70_usize),
+            |(start, sizes, pages)| {
+                let buffers = Vec::from_iter(
+                    (1..)
+                        .zip(sizes)
+                        .map(|(fill, size)| Bytes::from(vec![fill; size])),
+                );
+                let what = PieceWhat::Row(in_chunk(start), buffers.clone());
+                let (mut next, mut sent) = (Some(Piece { chunk: 0, what }), Vec::new());
+                let whole = join(&buffers);
+                while let Some(mut piece) = next {
+                    next = piece.shorten(pages * PAGE_BYTES);
+                    let PieceWhat::Row(offset, parts) = piece.what else {
+                        panic!("a row stays one")
+                    };
+                    let part = join(&parts);
+                    assert_eq!(u64::from(offset), start + sent.len() as u64);
+                    assert!(part.len() > (pages - 1) * PAGE_BYTES || part.len() == whole.len());
+                    assert!(part.len() < 2 * pages * PAGE_BYTES);
+                    sent.extend_from_slice(&part);
+                }
+                assert!(sent == whole);
+            },
+        );
     }
 }

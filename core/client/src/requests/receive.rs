@@ -8,6 +8,7 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{self, Answer, DataReply, MetaOp, Refusal, RequestBody, Space};
+use polyfs_schema::time::Instant;
 
 use super::context::RequestContext;
 use super::pending::{Flight, Follower, Owner, wants_lease};
@@ -52,6 +53,7 @@ pub(crate) struct Retired {
     pub(crate) had_follower: bool,
     pub(crate) body: RequestBody,
     pub(crate) payload_len: usize,
+    pub(crate) submitted: Instant,
     /// The views that it may have changed.
     pub(crate) affected: Vec<ViewKey>,
     /// No copy of it can take effect later.
@@ -268,6 +270,7 @@ pub(crate) fn retire(
         had_follower: pending.had_follower,
         body: pending.body,
         payload_len: pending.payload.len(),
+        submitted: pending.submitted,
         affected: pending.aside,
     })
 }
