@@ -16,6 +16,9 @@ pub(crate) fn normalize(name: &str, text: &str) -> Result<String, String> {
     if name == settings::SCRUB_RATE && text.eq_ignore_ascii_case(settings::SCRUB_RATE_AUTO) {
         return Ok(settings::SCRUB_RATE_AUTO.into());
     }
+    if name == settings::REPLICAS && text.eq_ignore_ascii_case(settings::REPLICAS_DEFAULT) {
+        return Ok(settings::REPLICAS_DEFAULT.into());
+    }
     let unit = settings::unit(name)?;
     let value = match unit {
         Unit::Count | Unit::OddCount => units::count(text),
@@ -88,6 +91,7 @@ mod tests {
             ("move_rate", "100Mb/s", "12500kB/s"),
             ("move_rate", "1025", "1025B/s"),
             ("replicas", " 5\r", "5"),
+            ("replicas", "Default", "default"),
         ] {
             assert_eq!(normalize(name, text).as_deref(), Ok(stored));
             assert_eq!(normalize(name, stored).as_deref(), Ok(stored));

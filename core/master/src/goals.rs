@@ -6,12 +6,28 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::request::Space;
 
 use crate::domains::Topology;
+use crate::settings;
 use crate::state::{Group, MasterState};
+
+/// A cluster with this many machines is large: two of them are sometimes down together, and two more can replace them.
+const LARGE_MACHINES_MIN: usize = 7;
+/// The voters of a metadata region in a large cluster. Every volume needs a quorum of each such region.
+const LARGE_METADATA_VOTERS: usize = 5;
+
+/// The numbers of physical machines with a node that may vote.
+#[derive(Clone, Copy)]
+pub(crate) struct MachineCounts {
+    /// Those with a node that is not draining. No failure changes this number.
+    pub(crate) enrolled: usize,
+    /// Those with a node that is not dead either.
+    pub(crate) usable: usize,
+}
 
 /// The replicas that a group should have, given enough nodes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +35,8 @@ pub(crate) struct Goal {
     pub(crate) voters: usize,
     /// The voters that its own setting or volume asks for. It has more only where the failure domains separate them.
     pub(crate) voters_min: usize,
+    /// It has voters that no setting or volume asks for. It is not under-replicated while it waits for them.
+    pub(crate) is_raised: bool,
     /// Every other node of its tier has a non-voting copy.
     pub(crate) is_everywhere: bool,
     /// The nodes that may store it, as an index into [`Goals::tags`]. Tier 0 has all nodes.
@@ -46,13 +64,21 @@ pub(crate) struct Goals {
     pub(crate) tags: Vec<Option<String>>,
     master: Goal,
     metadata: Goal,
+    /// The goal of the metadata regions that have grown for a large cluster, if they may keep their voters.
+    raised_metadata: Option<Goal>,
+    /// Whether the other metadata regions grow to it.
+    raises_metadata: bool,
     shared: Goal,
     pools: SortedMap<VolumeId, Goal>,
 }
 
 impl Goals {
     /// `topology` gives that of the enrolled nodes with a tag, or of all.
-    pub(crate) fn new(state: &MasterState, topology: &dyn Fn(Option<&str>) -> Topology) -> Self {
+    pub(crate) fn new(
+        state: &MasterState,
+        machines: MachineCounts,
+        topology: &dyn Fn(Option<&str>) -> Topology,
+    ) -> Self {
         let settings = state.chosen();
         let (mut tags, mut pools) = (vec![None], SortedMap::new());
         let (mut demand, mut is_everywhere) = (0, false);
@@ -79,6 +105,7 @@ impl Goals {
             let goal = Goal {
                 voters: policy.replicas,
                 voters_min: own.min(policy.replicas),
+                is_raised: false,
                 is_everywhere: policy.is_everywhere,
                 tier,
                 prefers_ssd: false,
@@ -115,19 +142,35 @@ impl Goals {
             }
             goal.voters = goal.voters_in(&topologies[goal.tier]);
         }
+        // The voters stay with one machine fewer, so that replacing a machine does not delete and copy them again.
+        let may_raise = state.level >= Level::LARGE_CLUSTERS
+            && machines.enrolled >= LARGE_MACHINES_MIN - 1
+            && !settings::has_chosen_replicas(&state.settings)
+            && metadata.voters < LARGE_METADATA_VOTERS
+            && topologies[0].separates(LARGE_METADATA_VOTERS);
         Self {
             tags,
             master,
             metadata,
+            raised_metadata: may_raise.then_some(Goal {
+                voters: LARGE_METADATA_VOTERS,
+                is_raised: true,
+                ..metadata
+            }),
+            raises_metadata: machines.usable >= LARGE_MACHINES_MIN,
             shared,
             pools,
         }
     }
 
-    pub(crate) fn of(&self, group: &Group) -> Goal {
+    /// The goal of a group that has so many voters now.
+    pub(crate) fn of(&self, group: &Group, voters: usize) -> Goal {
         match group.region {
             None => self.master,
-            Some((Space::Meta, _)) => self.metadata,
+            Some((Space::Meta, _)) => self
+                .raised_metadata
+                .filter(|raised| self.raises_metadata || voters >= raised.voters)
+                .unwrap_or(self.metadata),
             Some((Space::Data, places)) => *places
                 .pool()
                 .and_then(|id| self.pools.get(&id))

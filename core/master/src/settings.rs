@@ -18,6 +18,11 @@ pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
 /// The default `region_size`. With this value, regions grow with the data.
 pub(crate) const REGION_SIZE_DEFAULT: u64 = 1 << 30;
 
+/// The name of the setting for the number of a region's voters.
+pub const REPLICAS: &str = "replicas";
+/// Its value that withdraws a chosen number. Earlier releases read it as three.
+pub const REPLICAS_DEFAULT: &str = "default";
+
 /// The name of the setting that gives new volumes their metadata mode. Admin clients apply it. Level 8.
 pub const DEFAULT_METADATA: &str = "default_metadata";
 /// Its default.
@@ -76,7 +81,7 @@ struct Setting {
 
 const ALL: [Setting; 7] = [
     Setting {
-        name: "replicas",
+        name: REPLICAS,
         unit: Unit::OddCount,
         default: REGION_REPLICAS_GOAL as u64,
         bounds: 1..=7,
@@ -225,6 +230,13 @@ impl Settings {
     }
 }
 
+/// Whether the operator has set `replicas` to a number, even to the default one.
+pub(crate) fn has_chosen_replicas(stored: &BTreeMap<String, String>) -> bool {
+    stored
+        .get(REPLICAS)
+        .is_some_and(|it| it != REPLICAS_DEFAULT)
+}
+
 /// All settings, for display.
 #[must_use]
 pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
@@ -310,6 +322,9 @@ pub fn check(name: &str, text: &str) -> Result<String, String> {
     if name == SCRUB_RATE && text.eq_ignore_ascii_case(SCRUB_RATE_AUTO) {
         return Ok(SCRUB_RATE_AUTO.into());
     }
+    if name == REPLICAS && text.eq_ignore_ascii_case(REPLICAS_DEFAULT) {
+        return Ok(REPLICAS_DEFAULT.into());
+    }
     let mode = [DURABLE, DEFERRED]
         .into_iter()
         .find(|mode| mode.eq_ignore_ascii_case(text));
@@ -340,6 +355,7 @@ mod tests {
     fn values_are_read_as_people_write_them_and_stored_in_one_form() {
         let mut stored = BTreeMap::new();
         for (name, text, kept) in [
+            ("replicas", "Default", "default"),
             ("replicas", "5", "5"),
             ("master_replicas", "1", "1"),
             ("dead_after", "120s", "2m"),

@@ -38,6 +38,11 @@ fn config() -> ClientConfig {
 
 async fn cluster_of(nodes: usize, seed: u64, levels: Levels) -> Cluster {
     let mut cluster = Cluster::bootstrap_with_levels(seed, levels).await;
+    if nodes >= 7 {
+        // The counts of connections assume three replicas of the metadata.
+        let (name, value) = ("replicas".into(), "3".into());
+        cluster.propose(Entry::Set { name, value }).await;
+    }
     for _ in 1..nodes {
         cluster.join().await;
     }

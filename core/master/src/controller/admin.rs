@@ -48,6 +48,11 @@ impl Controller {
                     );
                     return Err(RefusalReason::Other(reason).into());
                 }
+                if name == settings::REPLICAS
+                    && let Ok(replicas) = value.parse()
+                {
+                    warning = Survey::new(self, now, state, None).lowers_metadata(replicas);
+                }
                 let name = name.clone();
                 (Entry::Set { name, value }, Vec::new(), false)
             }
@@ -171,6 +176,17 @@ impl Survey<'_> {
             losses.push(RefusalReason::NoSpace { groups, node });
         }
         Ok(losses)
+    }
+
+    /// A warning if choosing this number of replicas takes away the further metadata voters of a large cluster.
+    fn lowers_metadata(&self, replicas: usize) -> Option<RefusalReason> {
+        let mut goals = self.groups.iter().map(|info| info.goal);
+        let voters = goals.find(|goal| goal.is_raised)?.voters;
+        (replicas < voters).then(|| {
+            RefusalReason::Other(alloc::format!(
+                "this also lowers the replicas of metadata from {voters} to {replicas}; to undo that, run `polyfs settings set replicas default`"
+            ))
+        })
     }
 
     /// The risk if fewer nodes than the setting `replicas` would remain.

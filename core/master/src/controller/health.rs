@@ -5,7 +5,8 @@
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
 //! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy. An idle
 //! region that only waits for a paced election is available, but counts as under-replicated: no leader vouches for its voters.
-//! The loss of a volume that has chosen one replica only degrades the cluster.
+//! The loss of a volume that has chosen one replica only degrades the cluster. The further metadata voters of a large cluster
+//! count once a region has them.
 
 use alloc::vec::Vec;
 
@@ -262,7 +263,10 @@ impl Survey<'_> {
             } else {
                 1
             };
-            let should = info.target_voters.max(least);
+            let should = match info.goal.is_raised {
+                true => info.target_voters.min(all).max(least),
+                false => info.target_voters.max(least),
+            };
             tally.under_replicated += usize::from(live - unhealthy < should);
             tally.single_vote += usize::from(all == 1 && should > 1 && self.has_several_nodes());
         }

@@ -139,10 +139,15 @@ impl Plan<'_, '_> {
             let voters = || info.replicas.iter().filter(|it| it.votes()).filter(is_fit);
             let rates = voters().map(|it| uplinks.rate(it.node));
             let fastest = rates.fold(uplinks.rate(leader.node), u64::max);
+            // Metadata that has a quorum of SSDs is led there, as it would be without its further voters.
+            let is_ssd = |site: usize| survey.nodes[site].is_ssd;
+            let needs_ssd = info.goal.is_raised
+                && voters().filter(|it| is_ssd(it.site)).count() >= survey.settings.replicas;
             // Such a target would pass the leadership on, which could go in a circle.
             let is_avoided = |target: &ReplicaSurvey<'_>| {
                 uplinks.should_avoid(target.node, fastest)
                     || fitness(target.site) > Fitness::Healthy
+                    || needs_ssd && !is_ssd(target.site)
             };
             let targets = self.transfer_targets(info).filter(is_fit);
             let rank = |target: &&ReplicaSurvey<'_>| {
@@ -186,6 +191,8 @@ impl Plan<'_, '_> {
                 let beside_writer = [from, to].map(|site| survey.is_beside_writer(info, site));
                 let cause = if uplinks.should_leave(leader.node, fastest) {
                     Cause::LeaderSlowUplink
+                } else if needs_ssd && !is_ssd(from) {
+                    Cause::LeaderSlowDisk
                 } else if beside_writer == [true, false] {
                     continue;
                 } else if beside_writer == [false, true] {

@@ -19,6 +19,7 @@ mod home_nodes;
 mod large;
 mod leaders;
 mod locality;
+mod metadata_voters;
 mod mount_problems;
 mod policies;
 mod shared_groups;

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::domains::{Domain, Topology, indispensable};
 use crate::entry::Role;
-use crate::goals::{Goal, Goals, is_pooled};
+use crate::goals::{Goal, Goals, MachineCounts, is_pooled};
 use crate::settings::Settings;
 use crate::state::{Group, MasterState, Move};
 
@@ -327,7 +327,15 @@ impl<'a> Survey<'a> {
         let mut nodes: Vec<NodeSurvey<'a>> = ids.map(survey_node).collect();
         nodes.compact_sort_by_key(|node| node.id);
         let settings = state.chosen();
-        let goals = Goals::new(state, &|tag| {
+        let count_machines = |counts: fn(&NodeSurvey<'_>) -> bool| {
+            let counted = nodes.iter().filter(|node| counts(node));
+            SortedSet::from_iter(counted.map(|node| domains.physical_machine(node.id))).len()
+        };
+        let machines = MachineCounts {
+            enrolled: count_machines(|node| node.is_enrolled),
+            usable: count_machines(|node| node.is_usable),
+        };
+        let goals = Goals::new(state, machines, &|tag| {
             let enrolled = state.enrolled_nodes(tag).filter(|id| without != Some(*id));
             Topology::new(enrolled.map(|id| domains.of(id)))
         });
@@ -371,7 +379,9 @@ impl<'a> Survey<'a> {
                 report,
             })
         });
-        let (moving, goal) = (self.state.moves.get(&id), self.goals.of(group));
+        let recorded = group.replicas.values().filter(|it| it.role == Role::Voter);
+        let voters = leader.map_or_else(|| recorded.count(), |leader| leader.voter_count());
+        let (moving, goal) = (self.state.moves.get(&id), self.goals.of(group, voters));
         let mut held = Vec::with_capacity(group.replicas.len());
         for (replica, placed) in &group.replicas {
             let Some(site) = self.site(placed.node) else {
@@ -410,8 +420,6 @@ impl<'a> Survey<'a> {
                 is_copy: false,
             });
         }
-        let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
-        let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
         let is_copy_only = |it: &ReplicaSurvey<'_>| self.nodes[it.site].is_copy_only;
         let handing_over = (held.iter())
             .filter(|it| it.may_vote() && is_copy_only(it) && self.nodes[it.site].takes_copies);

@@ -10,6 +10,7 @@ use polyfs_master::status::ClusterStatus;
 use polyfs_raft::machines;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::HealthReason;
+use polyfs_schema::request::Space;
 
 use crate::cluster::Shared;
 
@@ -58,8 +59,13 @@ fn must_keep(state: &MasterState, id: GroupId, group: &Group, node: NodeId) -> b
             .filter(|(_, it)| !it.draining)
             .map(|(id, _)| id)
     };
+    // Each node is a machine, and metadata keeps the five voters of a large cluster on six.
+    let keeps_five = matches!(group.region, Some((Space::Meta, _)))
+        && !state.settings.contains_key("replicas")
+        && enrolled().count() >= 6;
     let goal = match id == GroupId::MASTER {
         true => state.chosen().master_replicas,
+        false if keeps_five => 5,
         false => state.chosen().replicas,
     };
     let is_free = |it: &NodeId| !state.dead.contains(it) && !voters.contains(it);

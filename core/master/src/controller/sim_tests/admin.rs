@@ -29,7 +29,7 @@ impl World {
     }
 
     /// Returns the command's warnings, or its refusal.
-    fn order(&mut self, order: Order) -> Result<String, String> {
+    pub(super) fn order(&mut self, order: Order) -> Result<String, String> {
         self.status();
         let (entry, losses) = self
             .controller

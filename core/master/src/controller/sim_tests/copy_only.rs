@@ -19,7 +19,7 @@ use crate::entry::Reply;
 const ALL: Policy = Policy::new(Replicas::All, None, false);
 
 /// Starts a new or known node, which has an SSD.
-fn start(world: &mut World, node: u64, boot: u64, is_copy_only: bool) {
+pub(super) fn start(world: &mut World, node: u64, boot: u64, is_copy_only: bool) {
     let (store, boot, address) = (StoreId(node.into()), BootNumber(boot), node.to_string());
     let (process, zone, capacity) = (0, String::new(), 1);
     let reply = world.state.apply(match is_copy_only {

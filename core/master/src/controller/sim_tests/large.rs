@@ -344,9 +344,10 @@ impl Cluster {
         let mut partners = vec![BTreeSet::new(); self.nodes.len() + 1];
         for (id, group) in self.state.groups.iter().skip(1) {
             let nodes = || group.replicas.values().map(|placed| placed.node);
+            let is_metadata = matches!(group.region, Some((Space::Meta, _)));
             assert_eq!(
                 nodes().filter(|node| !self.nodes[node].is_down).count(),
-                3,
+                if is_metadata { 5 } else { 3 },
                 "{id}"
             );
             for node in nodes() {

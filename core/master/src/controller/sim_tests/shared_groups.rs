@@ -34,7 +34,7 @@ pub(super) fn voter_nodes(world: &World, group: GroupId) -> BTreeSet<u64> {
 }
 
 /// Whether a group keeps its quorum without these nodes.
-fn survives(world: &World, group: GroupId, failed: &[u64]) -> bool {
+pub(super) fn survives(world: &World, group: GroupId, failed: &[u64]) -> bool {
     let voters = voter_nodes(world, group);
     voters.iter().filter(|it| !failed.contains(it)).count() * 2 > voters.len()
 }
@@ -134,6 +134,8 @@ fn a_master_with_copies_leaves_its_zone_when_other_zones_join_together() {
 fn in_two_zones_a_group_keeps_its_majority_where_it_is() {
     for seed in 1..=4 {
         let mut world = cluster(seed, "abcdef", "xxxyyy");
+        // Otherwise metadata keeps five voters on six machines.
+        world.set("replicas", 3);
         let sides = |world: &World| [0, 1, 2].map(|it| survives(world, GroupId(it), &[1, 2, 3]));
         let before = sides(&world);
         let (volume, pool) = world.create("vip", FIVE);

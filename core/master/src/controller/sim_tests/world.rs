@@ -5,6 +5,7 @@ use std::format;
 use std::string::{String, ToString};
 
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::pool::{Policy, Replicas};
 
@@ -286,12 +287,28 @@ impl World {
 
     fn setting(&self, group: GroupId) -> usize {
         let settings = self.state.chosen();
-        if group != GroupId::MASTER {
+        if self.is_raised(group) {
+            return self.separable(5);
+        } else if group != GroupId::MASTER {
             return settings.replicas;
         }
         self.separable(settings.master_replicas)
             .max(settings.replicas)
             .min(settings.master_replicas)
+    }
+
+    /// Whether a group is metadata that is to get five voters, or to keep them.
+    fn is_raised(&self, group: GroupId) -> bool {
+        let machines = |nodes: BTreeSet<NodeId>| {
+            BTreeSet::from_iter(self.locations(nodes).into_iter().map(|it| it.1)).len()
+        };
+        let enrolled = || BTreeSet::from_iter(self.state.enrolled_nodes(None));
+        let region = self.state.groups.get(&group).and_then(|it| it.region);
+        self.state.level >= Level::LARGE_CLUSTERS
+            && matches!(region, Some((Space::Meta, _)))
+            && (self.state.settings.get("replicas")).is_none_or(|it| it == "default")
+            && (machines(&enrolled() & &self.usable()) >= 7
+                || machines(enrolled()) >= 6 && self.voters(group).len() >= 5)
     }
 
     /// The most voters up to `wanted` that can be apart.
