@@ -35,6 +35,9 @@ const META_REGIONS_PER_NODE: u64 = 64;
 const REGIONS_MAX: usize = 100_000;
 /// The same below [`Level::ERASURE`], where the map must fit a frame's header.
 const HEADER_REGIONS_MAX: usize = 20_000;
+/// Data regions are not split into the last of this many parts of either limit. Data grows faster, and would otherwise leave
+/// the metadata no way to spread.
+const META_RESERVE_PART: usize = 10;
 /// The most children of a split by load, which may be temporary.
 const LOAD_CHILDREN_MAX: usize = 3;
 /// A node takes part in no split while this many of its groups have a new leader: each costs an election, which delays
@@ -55,6 +58,8 @@ pub(super) struct Limits {
     nodes: usize,
     /// How many more regions the region map can take.
     regions_left: usize,
+    /// How many of those only metadata may use.
+    meta_reserve: usize,
 }
 
 /// The bytes of all regions, of which those with an unknown size count as average. Otherwise the splits of a new master would
@@ -72,16 +77,21 @@ fn estimate_total(sizes: impl Iterator<Item = Option<u64>>) -> u64 {
 impl Limits {
     /// Whether a region should be split by size or by load, and its number of children.
     pub(super) fn wanted_split(&self, info: &GroupSurvey<'_>) -> Option<(Measure, usize)> {
-        let (space, _) = info.group.region.filter(|_| self.regions_left > 0)?;
+        let (space, _) = info.group.region?;
+        let regions_left = match space {
+            Space::Meta => self.regions_left,
+            Space::Data => self.regions_left.saturating_sub(self.meta_reserve),
+        };
         let weight = info.leader?.report.weight;
-        let weight = weight.filter(|weight| weight.epoch == info.group.epoch)?;
+        let weight =
+            weight.filter(|weight| weight.epoch == info.group.epoch && regions_left > 0)?;
         let limit = match space {
             Space::Meta => self.meta_bytes,
             Space::Data if self.nodes > info.goal.voters => self.movable_bytes,
             Space::Data => self.data_bytes,
         };
         let births = |has: u64, limit: u64, most: usize| {
-            let most = most.min(self.regions_left);
+            let most = most.min(regions_left);
             usize::try_from(has.div_ceil(limit) - 1).map_or(most, |births| births.min(most))
         };
         let (load, each) = (u64::from(weight.load), self.replicas / self.nodes);
@@ -135,6 +145,7 @@ impl Survey<'_> {
             movable_bytes: grown(movable_bytes, Space::Data, DATA_REGIONS_PER_NODE),
             meta_bytes: grown(size / META_PART, Space::Meta, META_REGIONS_PER_NODE),
             regions_left: regions_max.saturating_sub(regions.count() + unrecorded),
+            meta_reserve: regions_max / META_RESERVE_PART,
             load: self.settings.split_load,
             replicas: self.nodes.iter().map(|node| node.placed).sum(),
             nodes: self.usable.max(1),

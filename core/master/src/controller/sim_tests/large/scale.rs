@@ -1,5 +1,6 @@
 //! Thousands of nodes with ten regions each. The cluster starts filled, because growing it takes too many passes.
 
+use polyfs_schema::level::Level;
 use polyfs_schema::place::PLACES;
 
 use super::*;
@@ -96,6 +97,28 @@ fn filled(nodes: u64, regions: u64) -> Cluster {
         );
     }
     cluster
+}
+
+/// Below level 7, the limit is 20,000 regions.
+#[test]
+fn the_last_tenth_of_the_regions_is_left_to_metadata() {
+    let mut cluster = filled(100, 17_995);
+    cluster.state.level = Level::SNAPSHOTS;
+    let mut counts_after_growth = |space| {
+        let is_of = |group: &StoredGroup, space| group.region.is_some_and(|it| it.0 == space);
+        let groups = cluster.state.groups.iter();
+        for (id, _) in groups.filter(|(_, it)| is_of(it, space)).take(2) {
+            of(&mut cluster.groups, *id).content.bytes = 8 << 30;
+        }
+        for _ in 0..6 {
+            cluster.step(&mut Effort::default());
+        }
+        let groups = cluster.state.groups.values();
+        [Space::Meta, Space::Data].map(|space| groups.clone().filter(|it| is_of(it, space)).count())
+    };
+    assert_eq!(counts_after_growth(Space::Data), [2, 17_998]);
+    let [metadata, data] = counts_after_growth(Space::Meta);
+    assert!(metadata > 2 && data == 17_998, "{metadata} and {data}");
 }
 
 /// A fiftieth of the nodes join, the master fails over, and as many nodes die. `rest` checks the invariants.
