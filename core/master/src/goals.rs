@@ -62,6 +62,8 @@ impl Goal {
 pub(crate) struct Goals {
     /// The tag that each tier requires.
     pub(crate) tags: Vec<Option<String>>,
+    /// Whether small pools stay on few nodes. In a smaller cluster, two failures may stop the metadata anyway.
+    pub(crate) gathers_pools: bool,
     master: Goal,
     metadata: Goal,
     /// The goal of the metadata regions that have grown for a large cluster, if they may keep their voters.
@@ -150,6 +152,8 @@ impl Goals {
             && topologies[0].separates(LARGE_METADATA_VOTERS);
         Self {
             tags,
+            gathers_pools: state.level >= Level::LARGE_CLUSTERS
+                && machines.enrolled >= LARGE_MACHINES_MIN,
             master,
             metadata,
             raised_metadata: may_raise.then_some(Goal {

@@ -9,14 +9,16 @@
 
 mod balance;
 mod sampling;
+mod small_pools;
 mod tiers;
 
 use alloc::vec;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
-use polyfs_schema::ids::NodeId;
+use polyfs_schema::ids::{NodeId, VolumeId};
 
+use self::small_pools::SmallPools;
 use crate::domains::{Crowding, Domain, Topology};
 
 /// The most partners of a node for each other replica of a region, unless a repair finds no other node.
@@ -80,6 +82,10 @@ pub(super) struct GroupInfo {
     pub(super) is_movable: bool,
     /// The holder on the machine of a local volume's writer.
     pub(super) home: Option<usize>,
+    /// Its pool, if that is to stay on few nodes while it is small.
+    pub(super) pool: Option<VolumeId>,
+    /// Whether `bytes` was measured after its last split.
+    pub(super) is_size_known: bool,
     /// The index of the tier that may hold it.
     pub(super) tier: usize,
     pub(super) prefers_ssd: bool,
@@ -158,6 +164,7 @@ pub(super) struct Layout {
     /// The first has all nodes.
     tiers: Vec<Tier>,
     groups: Vec<GroupInfo>,
+    small_pools: SmallPools,
     /// The overall utilisation of the open nodes at the start of the pass.
     mean: f64,
 }
@@ -172,6 +179,7 @@ impl Layout {
         let mut layout = Self {
             rules,
             assignments: vec![Assignment::default(); nodes.len()],
+            small_pools: SmallPools::new(&nodes, &tiers, &groups),
             nodes,
             tiers,
             groups,
@@ -196,9 +204,9 @@ impl Layout {
 
     /// Accounts for a group's holder number `at`, and makes it a partner of the holders before it.
     fn count(&mut self, group: usize, at: usize) {
-        let GroupInfo { bytes, holders, .. } = &self.groups[group];
+        let (bytes, holders) = (self.weight(group), &self.groups[group].holders);
         let node = holders[at];
-        self.assignments[node].bytes = self.assignments[node].bytes.saturating_add(*bytes);
+        self.assignments[node].bytes = self.assignments[node].bytes.saturating_add(bytes);
         self.assignments[node].groups.push(group);
         for other in &holders[..at] {
             self.assignments[node].add_partner(*other);
@@ -348,6 +356,7 @@ impl Layout {
                 self.nodes[node].is_often_away,
                 self.would_leave_soon(group, node),
                 !self.is_preferred(group, node),
+                self.is_apart_from_pool(group, node),
                 self.is_too_wide(node, new_partners),
             );
             let is_overfull = fill > self.mean * OVERFULL;
@@ -433,11 +442,11 @@ impl Layout {
 
     /// Records a move.
     pub(super) fn shift(&mut self, PlannedMove { group, from, to }: PlannedMove) {
-        let known = &mut self.groups[group];
+        let (weight, known) = (self.weight(group), &mut self.groups[group]);
         known.holders.retain(|node| *node != from);
         known.former.push(from);
         self.nodes[from].leaving += 1;
-        self.assignments[from].bytes = self.assignments[from].bytes.saturating_sub(known.bytes);
+        self.assignments[from].bytes = self.assignments[from].bytes.saturating_sub(weight);
         self.assignments[from]
             .groups
             .retain(|other| *other != group);

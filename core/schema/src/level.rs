@@ -134,7 +134,7 @@ impl Level {
     pub const MOUNT_HEALTH: Self = Self(10);
     /// The master refuses a policy for its failure domains, and warns of the redundancy that one gives up.
     pub const POLICY_DOMAINS: Self = Self(10);
-    /// A large cluster gives its metadata five voters. An earlier master would undo that.
+    /// A large cluster gives its metadata five voters, and keeps small pools on few nodes. An earlier master would undo that.
     pub const LARGE_CLUSTERS: Self = Self(10);
     /// A node can hold only non-voting copies.
     pub const COPY_ONLY_NODES: Self = Self(10);

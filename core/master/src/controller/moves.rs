@@ -107,6 +107,9 @@ impl Survey<'_> {
                     .iter()
                     .find(|held| held.stays && self.is_home(info, held.site))
                     .map(|held| held.site),
+                pool: (info.goal.pool)
+                    .filter(|_| self.goals.gathers_pools && !info.goal.is_everywhere),
+                is_size_known: info.is_size_known(),
                 tier: info.goal.tier,
                 prefers_ssd: info.goal.prefers_ssd,
                 is_young: is_young && info.goal.pool.is_none(),
@@ -210,7 +213,7 @@ impl Plan<'_, '_> {
         })
     }
 
-    /// Starts the moves for zones, tags, full nodes, locality and balance.
+    /// Starts the moves for zones, tags, full nodes, locality, small pools and balance.
     pub(super) fn begin_moves(&mut self) {
         if !self.survey.has_all_heartbeats() {
             return;
@@ -229,6 +232,9 @@ impl Plan<'_, '_> {
             self.propose_move(shift, Why::Full);
         }
         self.follow_writers();
+        for shift in self.layout.gather_pools() {
+            self.propose_move(shift, Why::Balance);
+        }
         for shift in self.layout.balance() {
             self.propose_move(shift, Why::Balance);
         }

@@ -23,6 +23,7 @@ mod metadata_voters;
 mod mount_problems;
 mod policies;
 mod shared_groups;
+mod small_pools;
 mod space;
 mod truth;
 mod voters;

@@ -86,14 +86,15 @@ impl Layout {
     /// Plans a move to one of `homes`, the nodes of the writer's machine, if it has space and the failure domains stay as distinct.
     pub(crate) fn move_home(&self, group: usize, homes: &[usize]) -> Option<PlannedMove> {
         let known = &self.groups[group];
-        if !known.is_movable || known.home.is_some() || self.is_at_send_limit(group) {
+        let (is_free, bytes) = (self.anchor(group).is_none(), self.weight(group));
+        if !known.is_movable || !is_free || known.home.is_some() || self.is_at_send_limit(group) {
             return None;
         }
         let fits = |to: &usize| {
             let target = &self.nodes[*to];
             self.can_take(group, *to)
-                && self.has_space(*to, known.bytes.saturating_add(target.headroom))
-                && self.fill(*to) + known.bytes as f64 / target.capacity as f64
+                && self.has_space(*to, bytes.saturating_add(target.headroom))
+                && self.fill(*to) + bytes as f64 / target.capacity as f64
                     <= HOME_FILL_MAX.max(self.mean)
                 && !(target.is_doubtful || target.is_often_away || self.is_at_receive_limit(*to))
         };
@@ -187,7 +188,7 @@ impl Layout {
                 if self.improves_balance(shift)
                     && let Some(cost) = self.cost(shift)
                 {
-                    let (fill, bytes) = (self.fill(from).to_bits(), self.groups[group].bytes);
+                    let (fill, bytes) = (self.fill(from).to_bits(), self.weight(group));
                     offers.push((Reverse(cost), fill, bytes, group, from));
                 }
             }
@@ -254,28 +255,28 @@ impl Layout {
 
     /// Whether a group is movable, and not much smaller than the average on its node.
     pub(super) fn is_worth_moving(&self, group: usize, from: usize) -> bool {
-        let (group, assignment) = (&self.groups[group], &self.assignments[from]);
-        let as_all = group.bytes.saturating_mul(assignment.groups.len() as u64);
-        group.is_movable && group.bytes > 1 && as_all >= assignment.bytes / 4
+        let (bytes, assignment) = (self.moved_bytes(group), &self.assignments[from]);
+        let as_all = bytes.saturating_mul(assignment.groups.len() as u64);
+        self.groups[group].is_movable && bytes > 1 && as_all >= assignment.bytes / 4
     }
 
     /// Whether the two nodes differ enough, and would differ less after the move.
     fn improves_balance(&self, PlannedMove { group, from, to }: PlannedMove) -> bool {
         let gap = self.fill(from) - self.fill(to);
         let [source, target] = [from, to].map(|node| self.nodes[node].capacity as f64);
-        let part = self.groups[group].bytes as f64 * DOWNHILL_AT;
-        gap >= self.mean * STEP_MIN
+        let part = self.weight(group) as f64 * DOWNHILL_AT;
+        self.anchor(group).is_none()
+            && gap >= self.mean * STEP_MIN
             && gap * source.min(target) >= self.rules.difference_min as f64
             && gap > part / source + part / target
     }
 
-    /// The cost of a move; `None` if balance cannot justify it. The target must keep twice its headroom, or it would be
-    /// the next to need relief.
-    fn cost(&self, PlannedMove { group, from, to }: PlannedMove) -> Option<Cost> {
+    /// Whether no other rule would undo an optional move. The target must keep twice its headroom, or it would be the next
+    /// to need relief.
+    pub(super) fn is_acceptable(&self, PlannedMove { group, from, to }: PlannedMove) -> bool {
         let target = &self.nodes[to];
         let crowding = |node| self.crowding(group, Some(from), node);
-        let is_allowed = self.is_worth_moving(group, from)
-            && self.can_take(group, to)
+        self.can_take(group, to)
             && !self.is_pinned(group, from)
             && !target.is_doubtful
             && (!self.would_leave_soon(group, to) || self.is_full(from))
@@ -283,10 +284,15 @@ impl Layout {
                 || !self.is_preferred(group, from)
                 || self.is_full(from))
             && (!target.is_often_away || self.nodes[from].is_often_away || self.is_full(from))
-            && target.spare_bytes - self.groups[group].bytes >= target.headroom
+            && target.spare_bytes >= self.moved_bytes(group).saturating_add(target.headroom)
             && crowding(to) <= crowding(from)
-            && self.allows(group, crowding(to));
-        if !is_allowed {
+            && self.allows(group, crowding(to))
+    }
+
+    /// The cost of a move; `None` if balance cannot justify it.
+    fn cost(&self, shift: PlannedMove) -> Option<Cost> {
+        let PlannedMove { group, from, to } = shift;
+        if !self.is_worth_moving(group, from) || !self.is_acceptable(shift) {
             return None;
         }
         let (new_partners, widest) = self.new_partners(group, Some(from), to);
