@@ -12,6 +12,7 @@ use futures::future::join;
 use polyfs_access::{Access, snapshot, volume};
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, OpenClientError};
+use polyfs_master::entry::Role;
 use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{FileKind, NewInode};
@@ -19,11 +20,12 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
+use polyfs_schema::request::Space;
+use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Reply};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
 
 use crate::nodes::support::cluster::{Cluster, name};
-use crate::nodes::support::mount::Mount;
+use crate::nodes::support::mount::{Mount, read_write};
 use crate::nodes::support::{each, once, seeds, time};
 
 const VOLUME: &str = "db";
@@ -311,6 +313,99 @@ fn no_change_of_an_earlier_epoch_is_applied_after_a_takeover() {
             unmount(&writer.mount).await;
         }
         checker.check(&cluster).await;
+    });
+}
+
+/// The nodes of the voters of each region in a space.
+fn voters(cluster: &Cluster, space: Space) -> Vec<Vec<u64>> {
+    let master = cluster.leader(GroupId::MASTER).expect("there is one");
+    let mut all = Vec::new();
+    for group in cluster.state(master).groups.values() {
+        if group.region.is_some_and(|(of, _)| of == space) {
+            let voters = group.replicas.values().filter(|it| it.role == Role::Voter);
+            all.push(Vec::from_iter(voters.map(|it| it.node.0)));
+        }
+    }
+    all
+}
+
+/// Two voters of a metadata region, without which all data regions keep their quorums.
+fn two_metadata_voters(cluster: &Cluster) -> [u64; 2] {
+    let (metadata, data) = (voters(cluster, Space::Meta), voters(cluster, Space::Data));
+    assert!(metadata.iter().all(|it| it.len() == 5), "{metadata:?}");
+    let nodes = &metadata[0];
+    let mut pairs = (0..5).flat_map(|b| (0..b).map(move |a| [nodes[a], nodes[b]]));
+    let spared = pairs.find(|[a, b]| !data.iter().any(|it| it.contains(a) && it.contains(b)));
+    spared.expect("three data regions exclude at most nine of the ten pairs")
+}
+
+#[test]
+fn names_locks_and_a_takeover_work_without_two_of_twelve_machines() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(12).await;
+        for _ in 2..=12 {
+            cluster.join().await;
+        }
+        cluster.until_ok(12).await;
+        let admin = Access::inside(cluster.nodes[&1].clone());
+        let (options, on) = (VolumeOptions::default(), [(Setting::Exclusive, true)]);
+        let created = volume::create_with(&admin, VOLUME, &options, &on).await;
+        created.expect("it is created");
+        drop(admin);
+        // The cluster is healthy before its metadata has five voters.
+        time::sleep(Duration::from_secs(30)).await;
+        let writer = take_over(&cluster, "w0").await;
+        writer.write(writer.root, LOG, &[7; RECORD_BYTES]).await;
+
+        for node in two_metadata_voters(&cluster) {
+            cluster.kill(node).await;
+        }
+        time::sleep(TAKEOVER_MAX).await;
+        let running = Vec::from_iter(cluster.nodes.keys().copied());
+        let first = cluster.mount(running[0]).await;
+        let second = cluster.mount(running[9]).await;
+
+        // Directories in the root go to random metadata regions.
+        for number in 0..8 {
+            let dir = first.make_dir(&format!("dir{number}")).await;
+            first.write(dir, "file", b"small").await;
+            assert_eq!(second.names(dir).await, 1);
+        }
+
+        first.write(first.root, "locked", b"small").await;
+        let lookup = Call::Lookup {
+            dir: first.root,
+            name: "locked".into(),
+        };
+        let lock = LockRange {
+            start: 0,
+            end: u64::MAX,
+            kind: LockKind::Exclusive,
+            pid: 1,
+        };
+        for (mount, error) in [(&first, None), (&second, Some(FsError::WouldBlock))] {
+            let Ok(Reply::Attr(attr)) = mount.call(lookup.clone()).await else {
+                panic!("the file exists")
+            };
+            let (ino, flags) = (attr.ino, read_write());
+            let opened = mount.call(Call::Open { ino, flags }).await;
+            opened.expect("the file exists");
+            let call = Call::SetLock {
+                ino,
+                owner: LockOwner(1),
+                lock,
+                wait: false,
+            };
+            assert_eq!(mount.call(call).await.err(), error);
+        }
+
+        for node in running {
+            cluster.fabric.cut(&name(node), "w0", true);
+        }
+        let successor = take_over(&cluster, "w1").await;
+        let log = successor.read(successor.root, LOG).await;
+        assert!(log == [7_u8; RECORD_BYTES][..], "a synced write was lost");
+        successor.make_dir("w1").await;
     });
 }
 
