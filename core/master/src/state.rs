@@ -7,6 +7,7 @@ mod clones;
 pub mod courtesy;
 mod groups;
 pub mod hosts;
+mod journal;
 mod level;
 mod nodes;
 mod pools;
@@ -17,8 +18,10 @@ mod successors;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
+mod versions;
 pub mod write_losses;
 pub mod writers;
+mod writes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -40,8 +43,11 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Phase, VolumeEntry};
 
 pub use self::groups::SPLIT_CHILDREN_MAX;
+use self::journal::{Journal, RecordId};
 pub use self::pools::PoolPolicy;
+pub use self::versions::StateVersions;
 use self::writers::Applicant;
+pub use self::writes::Writes;
 #[cfg(test)]
 use super::entry::Why;
 use super::entry::{Entry, Reply, Role};
@@ -106,6 +112,8 @@ pub struct MasterState {
     patient: BTreeSet<SessionId>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
+    /// `None` unless [`StateVersions`] is applying an entry.
+    journal: Option<Journal>,
 }
 
 /// The node that bootstraps a cluster.
@@ -207,6 +215,7 @@ impl MasterState {
             copy_only: BTreeSet::new(),
             patient: BTreeSet::new(),
             applying_at: None,
+            journal: None,
         }
     }
 
@@ -361,13 +370,7 @@ impl MasterState {
                 nonce,
             } => self.create_session(&Applicant::plain(None, &volume, nonce), read_only),
             Entry::CreateWriter { token, request } => writers::open(self, token, &request),
-            Entry::EndSession { session } => match self.sessions.get_mut(&session) {
-                Some(session) => {
-                    session.ended = true;
-                    Reply::Done
-                }
-                None => Reply::NotFound,
-            },
+            Entry::EndSession { session } => self.end_session(session),
             Entry::SetPatient(session, is_on) => courtesy::set_patient(self, session, is_on),
             Entry::ForgetSession { session } => self.forget_session(session),
             Entry::Set { name, value } => self.set(name, value),
@@ -387,10 +390,20 @@ impl MasterState {
         }
     }
 
+    fn end_session(&mut self, session: SessionId) -> Reply {
+        self.will_change(RecordId::Session(session));
+        let Some(session) = self.sessions.get_mut(&session) else {
+            return Reply::NotFound;
+        };
+        session.ended = true;
+        Reply::Done
+    }
+
     fn forget_session(&mut self, session: SessionId) -> Reply {
         if self.sessions.get(&session).is_some_and(|it| !it.ended) {
             return Reply::InUse;
         }
+        self.will_change(RecordId::Session(session));
         self.sessions.remove(&session);
         self.patient.remove(&session);
         Reply::Done
@@ -518,6 +531,7 @@ impl MasterState {
             writers::admitted(self, applicant, volume, id);
             successors::writer_admitted(self, volume);
         }
+        self.will_change(RecordId::Session(id));
         self.sessions.insert(
             id,
             Session {

@@ -12,7 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::split::Measure;
 use polyfs_schema::split::{Birth, Seat, Split};
 
-use super::{Group, MasterState, Move, Replica};
+use super::{Group, MasterState, Move, RecordId, Replica};
 use crate::entry::{Reply, Role, Why};
 use crate::events::Topic;
 
@@ -22,6 +22,7 @@ pub const SPLIT_CHILDREN_MAX: usize = 16;
 impl MasterState {
     /// Gives a group the next version of the map.
     fn touch(&mut self, id: GroupId) -> &mut Group {
+        self.will_change(RecordId::Group(id));
         self.header.map_version += 1;
         let group = self
             .groups
@@ -47,6 +48,7 @@ impl MasterState {
     }
 
     pub(super) fn set_role(&mut self, group: GroupId, replica: ReplicaId, role: Role) -> Reply {
+        self.will_change(RecordId::Group(group));
         let known = self.groups.get_mut(&group);
         let Some(placed) = known.and_then(|known| known.replicas.get_mut(&replica)) else {
             return Reply::NotFound;
@@ -57,6 +59,7 @@ impl MasterState {
     }
 
     pub(super) fn unplace(&mut self, group: GroupId, replica: ReplicaId, decided_on: u64) -> Reply {
+        self.will_change(RecordId::Group(group));
         let Some(known) = self.groups.get_mut(&group) else {
             return Reply::NotFound;
         };
@@ -176,6 +179,7 @@ impl MasterState {
             let seats = seats.collect();
             births.push(Birth { group, seats });
         }
+        self.will_change(RecordId::Group(id));
         let known = self
             .groups
             .get_mut(&id)
@@ -225,6 +229,7 @@ impl MasterState {
                 version: self.header.map_version,
                 split: Vec::new(),
             };
+            self.will_change(RecordId::Group(birth.group));
             self.groups.insert(birth.group, child);
         }
         let action = Action::RegionSplit {

@@ -10,7 +10,7 @@ use polyfs_schema::host::{HostRecord, HostReport, Reporter};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Timestamp;
 
-use super::{MasterState, Node};
+use super::{MasterState, Node, RecordId};
 use crate::entry::{Entry, Reply};
 
 /// An agent's unchanged report is stored again after this time.
@@ -71,9 +71,15 @@ pub(super) fn apply(state: &mut MasterState, reporter: Reporter, record: HostRec
     if !fits(state, &reporter, &record) {
         return Reply::TooLarge;
     }
-    let (now, MasterState { hosts, nodes, .. }) = (record.stored, state);
-    hosts.insert(reporter, record);
-    hosts.retain(|reporter, record| is_current(nodes, reporter, record, now));
+    let now = record.stored;
+    state.will_change(RecordId::Host(reporter.clone()));
+    state.hosts.insert(reporter, record);
+    let outdated = (state.hosts.iter())
+        .filter(|(reporter, record)| !is_current(&state.nodes, reporter, record, now));
+    for reporter in Vec::from_iter(outdated.map(|(reporter, _)| reporter.clone())) {
+        state.will_change(RecordId::Host(reporter.clone()));
+        state.hosts.remove(&reporter);
+    }
     Reply::Done
 }
 

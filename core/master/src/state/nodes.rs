@@ -16,7 +16,7 @@ use polyfs_schema::planted;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::time::Timestamp;
 
-use super::{MasterState, Node, OFTEN_AWAY_ABSENCES, TABLE_MAX, TEXT_BYTES_MAX};
+use super::{MasterState, Node, OFTEN_AWAY_ABSENCES, RecordId, TABLE_MAX, TEXT_BYTES_MAX};
 use crate::entry::Reply;
 use crate::events::Topic;
 use crate::settings::span;
@@ -102,6 +102,7 @@ impl MasterState {
         if tags.len() > TAGS_MAX || tags.iter().any(|it| check_tag(it).is_err()) {
             return Reply::TooLarge;
         }
+        self.will_change(RecordId::Tags(node));
         match tags.is_empty() {
             true => self.tags.remove(&node),
             false => self.tags.insert(node, tags),
@@ -130,10 +131,7 @@ impl MasterState {
         if self.removed.values().any(|store| *store == new.store) {
             return Reply::Removed;
         }
-        let known = self
-            .nodes
-            .iter_mut()
-            .find(|(_, node)| node.store == new.store);
+        let known = self.nodes.iter().find(|(_, node)| node.store == new.store);
         let Some((id, node)) = known else {
             if self.nodes.len() >= TABLE_MAX {
                 return Reply::TooLarge;
@@ -146,6 +144,7 @@ impl MasterState {
                 &Action::NodeJoined { node, address },
                 &Cause::JoinRequest,
             );
+            self.will_change(RecordId::Node(node));
             self.nodes.insert(self.header.last_node, new);
             return Reply::Joined(self.header.last_node);
         };
@@ -159,11 +158,9 @@ impl MasterState {
         if new.boot > node.boot {
             self.copy_only.remove(&id);
         }
-        let has_moved = node.address != new.address;
-        *node = Node {
-            draining: node.draining,
-            ..new
-        };
+        let (has_moved, draining) = (node.address != new.address, node.draining);
+        self.will_change(RecordId::Node(id));
+        self.nodes.insert(id, Node { draining, ..new });
         if has_moved {
             self.header.map_version += 1;
         }
@@ -219,6 +216,7 @@ impl MasterState {
     }
 
     pub(super) fn set_draining(&mut self, id: NodeId, draining: bool) -> Reply {
+        self.will_change(RecordId::Node(id));
         let Some(node) = self.nodes.get_mut(&id) else {
             return Reply::NotFound;
         };
@@ -249,6 +247,8 @@ impl MasterState {
         if self.nodes.keys().eq([&id]) {
             return Reply::InUse;
         }
+        self.will_change(RecordId::Node(id));
+        self.will_change(RecordId::Tags(id));
         let Some(node) = self.nodes.remove(&id) else {
             return Reply::NotFound;
         };

@@ -23,7 +23,7 @@ use polyfs_schema::request::Space;
 use polyfs_schema::snapshot::Holder;
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
-use super::{Group, MasterState, Replica};
+use super::{Group, MasterState, RecordId, Replica};
 use crate::entry::{Reply, Role};
 
 /// What the volumes that read from a pool need of its regions.
@@ -279,8 +279,9 @@ pub(super) fn apply(state: &mut MasterState, volume: VolumeId, entry: PoolEntry)
                 version: header.map_version,
                 split: Vec::new(),
             };
-            state.groups.insert(id, group);
             pool.phase = PoolPhase::Active;
+            state.will_change(RecordId::Group(id));
+            state.groups.insert(id, group);
         }
         (PoolEntry::Activate(_), _) => return Reply::NotFound,
     }
@@ -300,9 +301,12 @@ pub(super) fn drop_unused(state: &mut MasterState) {
     let unused = Vec::from_iter(state.catalog.pools.keys().copied().filter(is_unused));
     for id in unused {
         state.catalog.pools.remove(&id);
-        state
-            .groups
-            .retain(|_, group| group.region.and_then(|(_, places)| places.pool()) != Some(id));
+        let regions = (state.groups.iter())
+            .filter(|(_, group)| group.region.and_then(|(_, places)| places.pool()) == Some(id));
+        for group in Vec::from_iter(regions.map(|(group, _)| *group)) {
+            state.will_change(RecordId::Group(group));
+            state.groups.remove(&group);
+        }
         state
             .moves
             .retain(|group, _| state.groups.contains_key(group));
