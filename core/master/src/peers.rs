@@ -24,6 +24,7 @@ const WHOLE_MAP_NODES_MAX: usize = 12;
 pub struct PeerIndex {
     /// The map version that is indexed.
     version: u64,
+    /// Each node's groups in order. Those that have left it are dropped at its next update.
     groups: SortedMap<NodeId, Vec<GroupId>>,
     /// Each address, and the map version at which this index first saw it.
     addresses: SortedMap<NodeId, (String, u64)>,
@@ -55,7 +56,13 @@ impl PeerIndex {
             ));
         }
         let mut groups = reported_groups(report);
-        groups.extend(self.groups.get(&report.node).into_iter().flatten().copied());
+        if let Some(placed) = self.groups.get_mut(&report.node) {
+            placed.retain(|id| {
+                let group = state.groups.get(id);
+                group.is_some_and(|it| it.replicas.values().any(|it| it.node == report.node))
+            });
+            groups.extend(placed.iter().copied());
+        }
         let changed = &self.changes[self.changes.partition_point(|(at, _)| *at <= knows)..];
         Some(select(
             state,
@@ -65,11 +72,13 @@ impl PeerIndex {
     }
 
     fn refresh(&mut self, state: &MasterState) {
-        self.version = state.header.map_version;
-        self.groups.clear();
-        for (id, group) in &state.groups {
+        let indexed = core::mem::replace(&mut self.version, state.header.map_version);
+        for (id, group) in state.groups.iter().filter(|(_, it)| it.version >= indexed) {
             for replica in group.replicas.values() {
-                self.groups.entry(replica.node).or_default().push(*id);
+                let placed = self.groups.entry(replica.node).or_default();
+                if let Err(at) = placed.binary_search(id) {
+                    placed.insert(at, *id);
+                }
             }
         }
         self.addresses.retain(|node, (address, _)| {
@@ -205,6 +214,25 @@ mod tests {
         state.level = Level::VOLUMES;
         let whole = index.update_for(&state, &report, knows).unwrap();
         assert_eq!((whole.addresses.len(), whole.replicas.len()), (41, 5));
+    }
+
+    #[test]
+    fn an_update_follows_the_groups_that_join_and_leave_a_node() {
+        let (mut state, mut index, node) = (cluster(40), PeerIndex::default(), NodeId(2));
+        let mut count = |state: &MasterState| {
+            let update = index.update_for(state, &report(node), 0);
+            update.unwrap().replicas.len()
+        };
+        assert_eq!(count(&state), 1);
+        let group = GroupId(3);
+        state.apply(Entry::Place { group, node });
+        assert_eq!(count(&state), 3);
+        state.apply(Entry::Unplace {
+            group,
+            replica: state.header.last_replica,
+            version: state.header.map_version,
+        });
+        assert_eq!(count(&state), 1);
     }
 
     /// The cluster grows past the limit while addresses, replicas and masters change and nodes relay their maps.
