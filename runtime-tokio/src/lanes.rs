@@ -17,6 +17,8 @@ use crate::pace::Pace;
 
 /// Reads that may wait for the disk at the same time: enough to keep an SSD's queue busy.
 const READ_THREADS: usize = 8;
+/// One for the master's controller, and one for status requests.
+const COMPUTE_THREADS: usize = 2;
 
 /// All lanes of a process. Dropping it lets the threads finish what is queued and end.
 pub(crate) struct Lanes {
@@ -24,6 +26,8 @@ pub(crate) struct Lanes {
     checkpoint: Pool,
     read: Pool,
     lookup: Pool,
+    /// Separate, so that a stalled disk cannot occupy its threads.
+    compute: Pool,
     log_pace: Arc<Pace>,
     /// However quick the log is, its own thread writes it.
     always_apart: AtomicBool,
@@ -36,6 +40,7 @@ impl Lanes {
             checkpoint: Pool::new("polyfs-ckpt", 1),
             read: Pool::new("polyfs-read", READ_THREADS),
             lookup: Pool::new("polyfs-lookup", READ_THREADS),
+            compute: Pool::new("polyfs-compute", COMPUTE_THREADS),
             log_pace: Arc::default(),
             always_apart: AtomicBool::new(false),
         }
@@ -74,6 +79,11 @@ impl Lanes {
         submit(&self.lookup, job)
     }
 
+    /// Returns as [`Self::push`] does.
+    pub(crate) fn compute(&self, job: Job) -> bool {
+        submit(&self.compute, job)
+    }
+
     /// Keeps a thread for each lane, so that a slow disk does not stall the executor at the PID limit.
     pub(crate) fn reserve(&self) -> std::io::Result<()> {
         let all = [&self.log, &self.checkpoint, &self.read, &self.lookup];
@@ -83,7 +93,7 @@ impl Lanes {
     /// Does the log's next job on this thread, unless its own has it by now, and the jobs of lanes without a thread.
     pub(crate) fn work_here(&self) {
         self.log.work_here();
-        for pool in [&self.checkpoint, &self.read, &self.lookup] {
+        for pool in [&self.checkpoint, &self.read, &self.lookup, &self.compute] {
             if !pool.has_threads() {
                 pool.work_here();
             }

@@ -145,6 +145,12 @@ impl Runtime for TokioRuntime {
         }
     }
 
+    fn compute(&self, work: Box<dyn FnOnce() + Send>) {
+        if self.lanes.compute(work) {
+            self.work_here_soon();
+        }
+    }
+
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }

@@ -9,7 +9,7 @@
 //! proposal) and destroyed (a directive). A move also marks one replica as leaving.
 //!
 //! Each pass builds a `survey` of the cluster, in time about linear in the number of replicas, and `decide` turns it into
-//! outputs.
+//! outputs. In a large cluster, that runs on a copy of the controller: see [`Pass`].
 
 mod absences;
 mod admin;
@@ -28,6 +28,7 @@ mod members;
 mod mount_problems;
 mod mounts;
 mod moves;
+mod pass;
 mod policy_checks;
 mod quorums;
 mod shared_pools;
@@ -44,6 +45,7 @@ mod volume_health;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString as _};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -66,6 +68,7 @@ use polyfs_schema::writer::{CommitCount, WriteCount};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
+pub use self::pass::{Decisions, Pass};
 use super::domains::Domains;
 use super::entry::Entry;
 use super::state::MasterState;
@@ -81,7 +84,8 @@ pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The same after a pass without outputs, from [`MANY_GROUPS`] on. Passes are then most of an idle master's work, and
 /// would slow a long queue of elections.
 const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(3);
-const MANY_GROUPS: usize = 1000;
+/// From this many groups on, a survey takes several milliseconds.
+pub const MANY_GROUPS: usize = 1000;
 /// A member is lost once its live node has not reported it for this long (P1). So is one that has been suspect for this long,
 /// if its group has a quorum without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -120,13 +124,16 @@ pub enum Output {
     Direct(NodeId, Directive),
 }
 
-/// The controller of one master, for one term.
+/// The controller of one master, for one term. A clone shares the replicas' reports.
+#[derive(Clone)]
 pub struct Controller {
     since: Instant,
     next_pass: Instant,
     passes: usize,
+    /// Whether the caller runs the passes of a large cluster.
+    detaches_passes: bool,
     /// The time of each node's last heartbeat, and its replicas sorted by group.
-    heartbeats: SortedMap<NodeId, (Instant, Vec<ReplicaReport>)>,
+    heartbeats: SortedMap<NodeId, (Instant, Arc<[ReplicaReport]>)>,
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
@@ -143,7 +150,7 @@ pub struct Controller {
     /// The highest term in which each group has reported a leader.
     terms: SortedMap<GroupId, u64>,
     /// From each node's last heartbeat.
-    replica_terms: SortedMap<NodeId, ReplicaTerms>,
+    replica_terms: SortedMap<NodeId, Arc<ReplicaTerms>>,
     transfers: transfers::TransferAttempts,
     mounts: mounts::Mounts,
     uplinks: uplinks::Uplinks,
@@ -204,6 +211,7 @@ impl Controller {
             since: now.mono,
             next_pass: now.mono,
             passes: 0,
+            detaches_passes: false,
             heartbeats: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
@@ -247,7 +255,7 @@ impl Controller {
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Shortage(node, shortage) => self.shortages.record(node, shortage),
-            Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
+            Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms.into())),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
             Input::Report(report) => {
@@ -256,19 +264,25 @@ impl Controller {
                 }
             }
         }
-        if now.mono >= self.next_pass {
+        if now.mono >= self.next_pass && !self.is_detached(state) {
             self.next_pass = self.formation.next_pass(now.mono, state);
             self.run_pass(now.mono, state);
-            let absences = self.absences.entries(now.wall, state);
-            self.outputs
-                .extend(absences.into_iter().map(Output::Propose));
-            if state.groups.len() >= MANY_GROUPS
-                && self.outputs.is_empty()
-                && (self.newly_led.is_empty() || self.leaderless.len() > UNPACED_REPLICAS_MAX)
-            {
+            self.propose_absences(now, state);
+            if state.groups.len() >= MANY_GROUPS && self.outputs.is_empty() && self.may_rest() {
                 self.next_pass = now.mono + IDLE_PASS_INTERVAL;
             }
         }
+    }
+
+    fn propose_absences(&mut self, now: Now, state: &MasterState) {
+        let absences = self.absences.entries(now.wall, state);
+        self.outputs
+            .extend(absences.into_iter().map(Output::Propose));
+    }
+
+    /// Whether a pass without outputs may be followed by [`IDLE_PASS_INTERVAL`].
+    fn may_rest(&self) -> bool {
+        self.newly_led.is_empty() || self.leaderless.len() > UNPACED_REPLICAS_MAX
     }
 
     /// Records the boot ID of a node's kernel. Repeated with each heartbeat.
@@ -361,7 +375,7 @@ impl Controller {
                     .push_back(Output::Propose(Entry::Split { group, split }));
             }
         }
-        self.heartbeats.insert(node, (now, replicas));
+        self.heartbeats.insert(node, (now, replicas.into()));
     }
 
     /// Must run before this report's claims are recorded.
@@ -382,7 +396,16 @@ impl Controller {
     }
 
     fn run_pass(&mut self, now: Instant, state: &MasterState) {
+        self.refresh(now, state);
         self.passes = self.passes.wrapping_add(1);
+        let decisions = self.decide(now, state);
+        self.splits.clear();
+        self.outputs.clear();
+        self.adopt(now, decisions);
+    }
+
+    /// Follows the state's nodes and settings, and expires old records. It visits each node, but not each group.
+    fn refresh(&mut self, now: Instant, state: &MasterState) {
         self.dead_after = state.chosen().dead_after;
         let dead_or_removed = state.dead.iter().chain(state.removed.keys());
         self.dead_or_removed = dead_or_removed.copied().collect();
@@ -423,28 +446,9 @@ impl Controller {
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led
             .retain(|_, at| now.since(*at) < leaders::NEW_LEADER_PERIOD);
-        let survey = survey::Survey::new(self, now, state, None);
-        let (faults, receiving) = (survey.faults(), survey.receiving());
-        let (planned, transferred) = decide::Plan::new(&survey).decide();
-        // These come first, because the plan's last entries raise the versions of groups.
-        let (mut outputs, rebuilds) = self.shortages.plan(&survey);
-        outputs.extend(planned);
-        let leaderless = survey.leaderless();
-        (self.lag, self.stalls) = (self.lag.next(&survey), self.stalls.next(&survey));
-        self.leaderless = leaderless;
-        self.shortages.commit(rebuilds);
-        (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
-        for (group, target) in transferred {
-            self.transferred.insert(group, (now, target));
-            if let Some((leader, ..)) = self.leader(now, group) {
-                self.transfers.record(now, group, leader, target);
-            }
-        }
-        self.splits.clear();
-        self.outputs.extend(self.raise(now, state));
     }
 
-    /// The next output. The next pass discards those that were not fetched.
+    /// The next output. The next pass may discard those that were not fetched.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

@@ -18,6 +18,7 @@ const MOUNTS_MAX: usize = 4096;
 const LOSS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A mount's latest report.
+#[derive(Clone)]
 pub(crate) struct Received {
     at: Instant,
     sequence: u64,
@@ -27,7 +28,7 @@ pub(crate) struct Received {
 }
 
 /// The reports at one master.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct MountReports {
     reports: SortedMap<(VolumeId, u64), Received>,
     /// When the last entry for each volume's losses was proposed.

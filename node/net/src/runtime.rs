@@ -40,6 +40,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
         drop(self.blocking(Lane::Read, work));
     }
+    /// Runs a long computation that uses no disk. Production uses a thread, so that consensus is not delayed. A runtime
+    /// in which computation takes no time runs it at once.
+    fn compute(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
     /// Starts a detached task.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(<Self::Async as AsyncRuntime>::spawn(task));

@@ -28,6 +28,7 @@ pub(super) fn is_absence(silence: Duration, before: Option<&Vitals>, after: &Vit
 }
 
 /// The ends of absences that the replicated state does not have yet.
+#[derive(Clone)]
 pub(super) struct PendingAbsences(SortedMap<NodeId, Timestamp>);
 
 impl PendingAbsences {

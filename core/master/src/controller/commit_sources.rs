@@ -21,7 +21,7 @@ const DOUBLINGS_MAX: u32 = 4;
 const MEMORY: Duration = Duration::from_secs(600);
 
 /// The sources of one region, as boot IDs. `None` stands for several machines.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct History {
     steady: Option<u128>,
     /// The main source of the last `windows` windows.
@@ -47,6 +47,7 @@ impl History {
 }
 
 /// The sources of the regions with recent commits.
+#[derive(Clone)]
 pub(super) struct CommitSources(SortedMap<GroupId, History>);
 
 impl CommitSources {

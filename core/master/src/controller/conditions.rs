@@ -15,6 +15,7 @@ const REPORTED_AFTER: Duration = Duration::from_secs(5);
 const DEGRADING_DISK_DELAY: Duration = Duration::from_millis(400);
 
 /// The verdict in each node's last heartbeat, and when the node last became an outlier.
+#[derive(Clone)]
 pub(super) struct Conditions(SortedMap<NodeId, (Condition, Instant)>);
 
 impl Conditions {

@@ -22,6 +22,7 @@ const GATHER_TIME: Duration = Duration::from_millis(400);
 const FAST_PERIOD: Duration = Duration::from_secs(5);
 
 /// When the latest node arrived, while the passes are fast.
+#[derive(Clone)]
 pub(super) struct Formation(Option<Instant>);
 
 impl Formation {

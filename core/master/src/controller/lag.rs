@@ -35,6 +35,7 @@ impl Target {
 }
 
 /// The targets of the voters that are behind.
+#[derive(Clone)]
 pub(super) struct Lag(SortedMap<ReplicaId, Target>);
 
 impl Lag {

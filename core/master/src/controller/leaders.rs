@@ -37,6 +37,7 @@ const TRANSFERS_MAX: usize = 32;
 const LOCAL_TRANSFERS_MAX: usize = 64;
 
 /// The start and end of the latest continuous period with an overdue mount.
+#[derive(Clone)]
 pub(super) struct OverduePeriod(Option<(Instant, Instant)>);
 
 impl OverduePeriod {

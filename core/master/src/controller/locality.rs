@@ -56,6 +56,7 @@ impl History {
 }
 
 /// The writers of all local pools.
+#[derive(Clone)]
 pub(super) struct Locality {
     window_end: Option<Instant>,
     /// The write requests of the current window, by volume and machine.

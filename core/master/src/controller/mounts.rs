@@ -20,7 +20,7 @@ use crate::state::{MasterState, TABLE_MAX};
 /// A mount whose session expired has this long to open another before the level is raised without it.
 pub(super) const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Record {
     info: Option<MountInfo>,
     /// When the session was last seen alive, or its mount last sent a request.
@@ -29,6 +29,7 @@ struct Record {
 }
 
 /// Live and recently expired sessions. Empty once the cluster is at this build's newest level.
+#[derive(Clone)]
 pub(super) struct Mounts(SortedMap<SessionId, Record>);
 
 impl Mounts {

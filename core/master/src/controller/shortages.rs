@@ -33,6 +33,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 pub(super) const REBUILD_MARGIN_PART: u64 = 8;
 
 /// The shortages that nodes report, and the rebuilds that this master has begun.
+#[derive(Clone)]
 pub(super) struct Shortages {
     /// From each node's last heartbeat.
     reports: SortedMap<NodeId, SpaceShortage>,
@@ -40,6 +41,7 @@ pub(super) struct Shortages {
 }
 
 /// What one pass hands to the next.
+#[derive(Clone)]
 pub(super) struct Rebuilds {
     /// The nodes with a shortage whose data fits: since when, or since their last round.
     fitting: SortedMap<NodeId, Instant>,

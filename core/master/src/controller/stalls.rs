@@ -17,6 +17,7 @@ use crate::entry::Role;
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// For each group with uncommitted entries, the index of one, and since when it waits.
+#[derive(Clone)]
 pub(super) struct Stalls(SortedMap<GroupId, (u64, Instant)>);
 
 impl Stalls {

@@ -18,6 +18,7 @@ const ATTEMPTS_BEFORE_BACKOFF: u32 = 3;
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(8 * 60);
 
+#[derive(Clone)]
 struct Attempts {
     /// The node that led the group at the time.
     leader: NodeId,
@@ -26,6 +27,7 @@ struct Attempts {
 }
 
 /// Transfer attempts under each group's current leader, by group and target node.
+#[derive(Clone)]
 pub(super) struct TransferAttempts(SortedMap<(GroupId, NodeId), Attempts>);
 
 impl TransferAttempts {

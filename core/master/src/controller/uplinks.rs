@@ -21,6 +21,7 @@ const LEAVE_RATIO: u64 = 4;
 /// A voter is no transfer target if another is this many times faster.
 const AVOID_RATIO: u64 = 2;
 
+#[derive(Clone)]
 struct Reports {
     first: Instant,
     last: Instant,
@@ -34,6 +35,7 @@ impl Reports {
 }
 
 /// The current series of reports of each slow node.
+#[derive(Clone)]
 pub(super) struct Uplinks(SortedMap<NodeId, Reports>);
 
 impl Uplinks {

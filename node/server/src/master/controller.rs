@@ -6,16 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
-use polyfs_master::controller::{Directive, Input, Output};
+use polyfs_master::controller::{Controller, Directive, Input, MANY_GROUPS, Output};
 use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::mount_reports::MountReports;
 use polyfs_master::operator::Order;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
+use polyfs_schema::time::Now;
 use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
 
 use super::shards;
@@ -37,6 +40,8 @@ pub(crate) struct ControllerDriver<R: Runtime> {
     shard_reporter: Arc<ShardReporter<R>>,
     leader: Arc<MasterLeader<R>>,
     proposing: AtomicBool,
+    /// Whether a pass is running on another thread.
+    deciding: AtomicBool,
     /// The feature level to which the outstanding proposal may raise the cluster.
     raising: Mutex<Option<Level>>,
 }
@@ -54,6 +59,7 @@ impl<R: Runtime> ControllerDriver<R> {
             shard_reporter: Arc::clone(shard_reporter),
             leader: Arc::clone(leader),
             proposing: AtomicBool::new(false),
+            deciding: AtomicBool::new(false),
             raising: Mutex::default(),
         })
     }
@@ -122,18 +128,28 @@ impl<R: Runtime> ControllerDriver<R> {
             .with_term(|term_state, _| term_state.controller.mounts_support(&state, level))
     }
 
-    pub(super) fn cluster_status(&self, commits: bool) -> Option<TypedStatus> {
+    pub(super) async fn cluster_status(&self, commits: bool) -> Option<TypedStatus> {
         let state = self.leader.state()?;
-        let me = self.context.identity().node;
-        self.leader
-            .with_term(|term_state, now| {
-                let controller = &term_state.controller;
-                let mut status = controller.typed_status(me, &state, commits, now.mono);
-                controller.add_mount_problems(now.mono, &state, &term_state.mounts, &mut status);
-                status
-            })
-            .map(|status| self.rollback.annotate(status))
-            .and_then(|status| shards::annotate(&self.leader, status))
+        let (me, is_large) = (
+            self.context.identity().node,
+            state.groups.len() >= MANY_GROUPS,
+        );
+        let survey = move |controller: &Controller, mounts: &MountReports, now: Now| {
+            let mut status = controller.typed_status(me, &state, commits, now.mono);
+            controller.add_mount_problems(now.mono, &state, mounts, &mut status);
+            status
+        };
+        let status = if is_large {
+            let (controller, mounts, now) = self
+                .leader
+                .with_term(|it, now| (it.controller.clone(), it.mounts.clone(), now))?;
+            self.compute(move || survey(&controller, &mounts, now))
+                .await?
+        } else {
+            self.leader
+                .with_term(|it, now| survey(&it.controller, &it.mounts, now))?
+        };
+        shards::annotate(&self.leader, self.rollback.annotate(status))
     }
 
     /// Executes or refuses an admin command. Also returns `None` while this master is too new to decide.
@@ -176,6 +192,7 @@ impl<R: Runtime> ControllerDriver<R> {
             let Some(outputs) = self.poll_outputs() else {
                 continue;
             };
+            self.start_pass();
             is_forming = self.leader.with_term(|it, _| it.controller.is_forming()) == Some(true);
             shards::poll(&self.leader, &self.shard_reporter);
             let mut directives: SortedMap<NodeId, Vec<Directive>> = SortedMap::new();
@@ -207,6 +224,38 @@ impl<R: Runtime> ControllerDriver<R> {
             term_state.controller.handle_input(now, &state, input);
             std::iter::from_fn(|| term_state.controller.poll_output()).collect()
         })
+    }
+
+    /// Starts a large cluster's next pass, if it is due and none is running. A later poll finds its outputs.
+    fn start_pass(self: &Arc<Self>) -> Option<()> {
+        if self.deciding.load(Ordering::Acquire) {
+            return None;
+        }
+        let state = self.leader.state()?;
+        let pass = self
+            .leader
+            .with_term(|it, now| it.controller.begin_pass(now, &state))??;
+        self.deciding.store(true, Ordering::Release);
+        let driver = Arc::clone(self);
+        self.context.runtime().spawn(async move {
+            if let Some(decisions) = driver.compute(|| pass.run()).await {
+                let leader = &driver.leader;
+                leader.with_term(|it, now| it.controller.finish_pass(now.mono, decisions));
+            }
+            driver.deciding.store(false, Ordering::Release);
+        });
+        Some(())
+    }
+
+    /// Runs `work` off the thread that runs consensus.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (done, result) = oneshot::channel();
+        let job = move || drop(done.send(work()));
+        self.context.runtime().compute(Box::new(job));
+        result.await.ok()
     }
 
     /// Proposes the entries as one. Only one proposal is outstanding, since it may wait long for a quorum.

@@ -215,7 +215,7 @@ impl<R: Runtime> Master<R> {
             MasterRequest::Status | MasterRequest::TypedStatus => {
                 self.leader.read_index().await?;
                 let commits = self.leader.commits().await;
-                let status = self.controller.cluster_status(commits)?;
+                let status = self.controller.cluster_status(commits).await?;
                 Some(status.into_reply(&request))
             }
             MasterRequest::MountHealth(request) => {

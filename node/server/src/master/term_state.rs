@@ -40,7 +40,7 @@ impl TermState {
     pub(crate) fn new(now: Now) -> Self {
         Self {
             mirrors: MirrorLocks::new(now),
-            controller: Controller::new(now),
+            controller: Controller::new(now).with_detached_passes(),
             volumes: VolumeView::default(),
             shards: ShardLedger::default(),
             cuts: Cuts::default(),

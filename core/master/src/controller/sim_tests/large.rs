@@ -6,6 +6,7 @@
 //! a tenth.
 
 mod costs;
+mod passes;
 mod scale;
 
 use std::collections::BTreeSet;
@@ -279,15 +280,35 @@ impl Cluster {
         self.controller.next_pass = self.now.mono + PASS_INTERVAL;
         self.report();
         self.controller.next_pass = self.now.mono;
+        let shared = self
+            .controller
+            .detaches_passes
+            .then(|| Arc::new(self.state.clone()));
         let before = cpu();
         self.controller
             .handle_input(self.now, &self.state, Input::Tick);
+        if let Some(pass) = shared
+            .as_ref()
+            .and_then(|it| self.controller.begin_pass(self.now, it))
+        {
+            self.controller.finish_pass(self.now.mono, pass.run());
+        }
         let took = cpu() - before;
         (effort.cpu, effort.passes) = (effort.cpu + took, effort.passes + 1);
         effort.slowest = effort.slowest.max(took);
+        let outputs = self.controller.outputs.drain(..).collect();
+        let placed = effort.replicas_placed;
+        let is_busy = self.carry_out(outputs, effort);
+        if effort.replicas_placed > placed {
+            effort.planning += took;
+        }
+        is_busy
+    }
+
+    fn carry_out(&mut self, outputs: Vec<Output>, effort: &mut Effort) -> bool {
         let (mut entries, mut is_busy) = (Vec::new(), false);
         let mut received: BTreeMap<NodeId, usize> = BTreeMap::new();
-        while let Some(output) = self.controller.poll_output() {
+        for output in outputs {
             is_busy |= !matches!(
                 output,
                 Output::Direct(_, Directive::TransferLeader { .. })
@@ -309,7 +330,6 @@ impl Cluster {
         );
         self.state.apply_all(self.now.wall, entries);
         if !received.is_empty() {
-            effort.planning += took;
             self.check_zones();
         }
         is_busy || !self.state.moves.is_empty()

@@ -414,7 +414,7 @@ impl World {
                 .collect();
             let term = |id| (id, self.terms.get(&id).copied().unwrap_or(0));
             let terms = replicas.iter().map(|held| term(held.replica)).collect();
-            self.controller.replica_terms.insert(node, terms);
+            self.controller.replica_terms.insert(node, Arc::new(terms));
             let input = Input::Report(NodeReport { node, replicas });
             let now = self.now();
             self.controller.record_vitals(now, node, self.vitals(node));

@@ -75,7 +75,7 @@ fn heartbeats(cluster: &mut Cluster, old: &MasterState) {
         .iter()
         .map(|(node, (_, it))| NodeReport {
             node: *node,
-            replicas: it.clone(),
+            replicas: it.to_vec(),
         })
         .collect();
     let version = state.header.map_version;

@@ -22,7 +22,7 @@ fn grow_with_equal_disks(cluster: &mut Cluster, nodes: u64) {
 }
 
 /// A cluster with evenly placed data regions. `nodes` is a multiple of [`ZONES`].
-fn filled(nodes: u64, regions: u64) -> Cluster {
+pub(super) fn filled(nodes: u64, regions: u64) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.set("moves_per_node", "32");
     cluster.set("dead_after", "6s");
