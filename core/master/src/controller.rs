@@ -20,6 +20,7 @@ mod decide;
 mod formation;
 mod free_space;
 pub mod health;
+mod idleness;
 mod lag;
 mod leaders;
 mod level;
@@ -132,6 +133,7 @@ pub struct Controller {
     passes: usize,
     /// Whether the caller runs the passes of a large cluster.
     detaches_passes: bool,
+    idleness: idleness::Idleness,
     /// The time of each node's last heartbeat, and its replicas sorted by group.
     heartbeats: SortedMap<NodeId, (Instant, Arc<[ReplicaReport]>)>,
     /// The nodes without a heartbeat so far, and when this master first knew of them.
@@ -212,6 +214,7 @@ impl Controller {
             next_pass: now.mono,
             passes: 0,
             detaches_passes: false,
+            idleness: idleness::Idleness::new(now.mono),
             heartbeats: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
@@ -249,6 +252,9 @@ impl Controller {
 
     /// Handles one input against the applied state. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
+        if self.is_change(now.mono, &input) {
+            self.idleness.note_change(now.mono);
+        }
         match input {
             Input::Tick => {}
             Input::MountOverdue => self.overdue.extend(now.mono),
@@ -274,6 +280,27 @@ impl Controller {
         }
     }
 
+    /// Whether an input may alter the next pass at once. [`Self::record_report`] compares reports.
+    fn is_change(&self, now: Instant, input: &Input) -> bool {
+        match input {
+            Input::MountOverdue | Input::Shortage(..) => true,
+            Input::Vitals(node, vitals) => {
+                let before = self.vitals.get(node);
+                self.silence(now, *node) >= ALIVE_WITHIN
+                    || before.is_some_and(|it| idleness::is_significant(it, vitals))
+            }
+            Input::Terms(node, terms) => {
+                let before = self.replica_terms.get(node);
+                before.is_some_and(|it| **it != *terms)
+            }
+            Input::Tick
+            | Input::Report(_)
+            | Input::Mount(..)
+            | Input::Unmounted(_)
+            | Input::SlowUplink(..) => false,
+        }
+    }
+
     fn propose_absences(&mut self, now: Now, state: &MasterState) {
         let absences = self.absences.entries(now.wall, state);
         self.outputs
@@ -292,6 +319,9 @@ impl Controller {
 
     /// Records the verdict of a node's failure detector. Repeated with each heartbeat.
     pub fn record_condition(&mut self, now: Instant, node: NodeId, condition: Condition) {
+        if self.conditions.of(node).map(|it| it.fitness) != Some(condition.fitness) {
+            self.idleness.note_change(now);
+        }
         if self.conditions.record(now, node, condition) {
             // Its leaders must leave at once.
             self.next_pass = self.next_pass.min(now);
@@ -343,6 +373,9 @@ impl Controller {
             self.next_pass = self.next_pass.min(pass);
         }
         let before = before.unwrap_or_default();
+        if *before != *replicas {
+            self.idleness.note_change(now);
+        }
         if !led(&before).eq(led(&replicas)) {
             self.note_new_leaders(now, node, &replicas);
             for group in led(&before) {

@@ -16,7 +16,9 @@ use super::lag::Lag;
 use super::shortages::Rebuilds;
 use super::stalls::Stalls;
 use super::survey::Survey;
-use super::{Controller, IDLE_PASS_INTERVAL, MANY_GROUPS, Output, PASS_INTERVAL, ReplicaFault};
+use super::{
+    Controller, IDLE_PASS_INTERVAL, Liveness, MANY_GROUPS, Output, PASS_INTERVAL, ReplicaFault,
+};
 use crate::state::MasterState;
 
 /// The decisions of a pass that took longer are discarded, because they rely on the liveness of nodes.
@@ -35,6 +37,8 @@ pub struct Decisions {
     origin: (Instant, usize),
     began: Instant,
     outputs: Vec<Output>,
+    /// Whether some node could take a group's missing replica. The next pass samples other nodes.
+    lacks_replicas: bool,
     /// The requested transfers: each group's leader, if it is known, and the target.
     transfers: Vec<(GroupId, Option<NodeId>, NodeId)>,
     faults: SortedMap<ReplicaId, (ReplicaFault, Instant)>,
@@ -75,6 +79,16 @@ impl Controller {
         self.next_pass = now.mono + IDLE_PASS_INTERVAL;
         self.refresh(now.mono, state);
         self.propose_absences(now, state);
+        let count = |wanted| {
+            let nodes = state.nodes.keys();
+            nodes
+                .filter(|it| self.liveness(now.mono, **it) == wanted)
+                .count()
+        };
+        let census = (count(Liveness::Alive), count(Liveness::Dead));
+        if !self.idleness.admits_pass(now.mono, census) {
+            return None;
+        }
         self.passes = self.passes.wrapping_add(1);
         let controller = self.clone();
         self.splits.clear();
@@ -92,6 +106,9 @@ impl Controller {
             return;
         }
         let is_idle = decisions.outputs.is_empty();
+        if !is_idle || decisions.lacks_replicas {
+            self.idleness.note_change(now);
+        }
         self.adopt(now, decisions);
         // An input may have asked for an earlier pass. Otherwise the outputs get time to take effect.
         if self.next_pass == began + IDLE_PASS_INTERVAL && !(is_idle && self.may_rest()) {
@@ -114,6 +131,8 @@ impl Controller {
             origin: (self.since, self.passes),
             began: now,
             outputs,
+            lacks_replicas: (survey.groups.iter())
+                .any(|it| it.staying() < survey.placeable(it.goal)),
             transfers: transfers.collect(),
             faults: survey.faults(),
             receiving: survey.receiving(),

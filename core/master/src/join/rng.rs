@@ -6,6 +6,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// A SplitMix64 generator. It is not cryptographically secure.
+#[cfg_attr(test, derive(Clone))]
 pub(crate) struct Rng(SplitMix64);
 
 impl Rng {

@@ -25,6 +25,7 @@ use crate::state::BootstrapNode;
 const ZONES: u64 = 10;
 const TIB: u64 = 1 << 40;
 
+#[derive(Clone)]
 struct Group {
     members: BTreeMap<ReplicaId, Role>,
     leader: ReplicaId,
@@ -32,7 +33,7 @@ struct Group {
     content: Content,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Node {
     capacity: u64,
     is_down: bool,
@@ -51,6 +52,7 @@ struct Effort {
     slowest: Duration,
 }
 
+#[derive(Clone)]
 struct Cluster {
     rng: Rng,
     now: Now,

@@ -76,3 +76,50 @@ fn superseded_foreign_and_late_decisions_are_ignored() {
     cluster.controller.passes = passes;
     assert_eq!(cluster.finish(foreign), []);
 }
+
+/// Polls as the master does, and returns the number of passes.
+fn passes_within(cluster: &mut Cluster, time: Duration) -> usize {
+    let polls = time.as_secs() / IDLE_PASS_INTERVAL.as_secs();
+    let passes = (0..polls).filter_map(|_| {
+        let pass = cluster.begin_after(IDLE_PASS_INTERVAL)?;
+        let outputs = cluster.finish(pass);
+        Some(cluster.carry_out(outputs, &mut Effort::default()))
+    });
+    passes.count()
+}
+
+#[test]
+fn an_idle_cluster_has_one_pass_a_minute_until_something_changes() {
+    let (mut idle, minute) = (cluster(), Duration::from_secs(60));
+    passes_within(&mut idle, 10 * minute);
+    assert_eq!(passes_within(&mut idle, 3 * minute), 3);
+    while passes_within(&mut idle, IDLE_PASS_INTERVAL) == 0 {}
+
+    // Each change, and the passes that the next two polls begin.
+    type Change = fn(&mut Cluster);
+    let changes: [(Change, usize); 5] = [
+        (|_| {}, 0),
+        (|it| of(&mut it.groups, GroupId::MASTER).term += 1, 2),
+        (|it| it.nodes.get_mut(&NodeId(50)).unwrap().capacity = 1, 2),
+        (
+            |it| it.nodes.get_mut(&NodeId(50)).unwrap().is_down = true,
+            1,
+        ),
+        (
+            |it| {
+                it.controller
+                    .handle_input(it.now, &it.state, Input::MountOverdue)
+            },
+            2,
+        ),
+    ];
+    for (index, (change, passes)) in changes.into_iter().enumerate() {
+        let mut cluster = idle.clone();
+        change(&mut cluster);
+        assert_eq!(
+            passes_within(&mut cluster, 2 * IDLE_PASS_INTERVAL),
+            passes,
+            "change {index}"
+        );
+    }
+}
