@@ -20,6 +20,7 @@ mod decide;
 mod formation;
 mod free_space;
 pub mod health;
+mod heartbeats;
 mod idleness;
 mod lag;
 mod leaders;
@@ -136,6 +137,7 @@ pub struct Controller {
     idleness: idleness::Idleness,
     /// The time of each node's last heartbeat, and its replicas sorted by group.
     heartbeats: SortedMap<NodeId, (Instant, Arc<[ReplicaReport]>)>,
+    delta_bases: SortedMap<NodeId, heartbeats::DeltaBase>,
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
@@ -216,6 +218,7 @@ impl Controller {
             detaches_passes: false,
             idleness: idleness::Idleness::new(now.mono),
             heartbeats: SortedMap::new(),
+            delta_bases: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
             conditions: conditions::Conditions::NONE,
@@ -366,6 +369,7 @@ impl Controller {
     fn record_report(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
         let NodeReport { node, mut replicas } = report;
         replicas.compact_sort_by_key(|held| held.group);
+        self.delta_bases.remove(&node);
         let before = self.heartbeats.remove(&node).map(|(_, before)| before);
         if before.is_none()
             && let Some(pass) = self.formation.node_arrived(now, state)
@@ -444,6 +448,8 @@ impl Controller {
         self.dead_or_removed = dead_or_removed.copied().collect();
         self.heartbeats
             .retain(|node, _| state.nodes.contains_key(node));
+        self.delta_bases
+            .retain(|node, _| self.heartbeats.contains_key(node));
         let unreported = state
             .nodes
             .keys()

@@ -17,6 +17,7 @@ pub mod controller;
 mod domains;
 pub mod events;
 mod goals;
+pub mod heartbeat_deltas;
 pub mod join;
 pub mod mirrors;
 pub mod mount_reports;

@@ -31,6 +31,10 @@ impl Tag {
     pub const SPACE_SHORTAGE: Self = Self(0x22);
     /// In a heartbeat: the node's `Condition`.
     pub const CONDITION: Self = Self(0x23);
+    /// In a heartbeat: its sequence number since the node's start, a `u64`.
+    pub const SEQUENCE: Self = Self(0x24);
+    /// In a heartbeat, without a value: it omits the replicas and terms that are the same as in the previous one.
+    pub const DELTA: Self = Self(0x8025);
 
     /// Whether a receiver that does not know this tag must reject the message.
     #[must_use]

@@ -21,6 +21,10 @@ pub struct HeartbeatExtras {
     pub shortage: Option<SpaceShortage>,
     /// The verdict of its failure detector.
     pub condition: Option<Condition>,
+    /// The heartbeat's number since the node's start, if a delta may follow it.
+    pub sequence: Option<u64>,
+    /// Whether the heartbeat and `terms` omit the replicas that are the same as in the previous heartbeat.
+    pub is_delta: bool,
 }
 
 impl HeartbeatExtras {
@@ -32,6 +36,11 @@ impl HeartbeatExtras {
             slow_uplink: self.slow_uplink.filter(|_| level >= Level::ERASURE),
             shortage: self.shortage.filter(|_| level >= Level::SPACE_SHORTAGES),
             condition: self.condition.filter(|_| level >= Level::FAILURE_DETECTOR),
+            sequence: self
+                .sequence
+                .filter(|_| level >= Level::HEARTBEAT_EXTENSIONS),
+            // Without this flag, the master would take the omitted replicas for lost.
+            is_delta: self.is_delta,
         }
     }
 
@@ -78,7 +87,7 @@ impl HeartbeatExtras {
             terms,
             slow_uplink,
             shortage,
-            condition: None,
+            ..Self::default()
         };
         Some((heartbeat, extras))
     }
@@ -97,11 +106,17 @@ impl HeartbeatExtras {
         if let Some(condition) = &self.condition {
             extensions.insert(Tag::CONDITION, condition);
         }
+        if let Some(sequence) = &self.sequence {
+            extensions.insert(Tag::SEQUENCE, sequence);
+        }
+        if self.is_delta {
+            extensions.insert(Tag::DELTA, &());
+        }
         extensions
     }
 
     fn from_extensions(extensions: &Extensions) -> Option<Self> {
-        if extensions.unknown_critical(&[]).is_some() {
+        if extensions.unknown_critical(&[Tag::DELTA]).is_some() {
             return None;
         }
         Some(Self {
@@ -109,6 +124,8 @@ impl HeartbeatExtras {
             slow_uplink: extensions.get(Tag::SLOW_UPLINK).ok()?,
             shortage: extensions.get(Tag::SPACE_SHORTAGE).ok()?,
             condition: extensions.get(Tag::CONDITION).ok()?,
+            sequence: extensions.get(Tag::SEQUENCE).ok()?,
+            is_delta: extensions.get::<()>(Tag::DELTA).ok()?.is_some(),
         })
     }
 }
@@ -153,7 +170,24 @@ mod tests {
                 limit_bytes: 7,
             }),
             condition: Some(Condition::default()),
+            ..HeartbeatExtras::default()
         }
+    }
+
+    #[test]
+    fn a_delta_has_a_critical_tag() {
+        let delta = HeartbeatExtras {
+            sequence: Some(9),
+            is_delta: true,
+            ..HeartbeatExtras::default()
+        };
+        let extensions = delta.to_extensions();
+        assert_eq!(
+            codec::encode(&extensions),
+            [2, 0x24, 1, 9, 0xa5, 0x80, 2, 0]
+        );
+        assert_eq!(extensions.unknown_critical(&[]), Some(Tag::DELTA));
+        assert_eq!(HeartbeatExtras::from_extensions(&extensions), Some(delta));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The heartbeats that every node sends to the master twice a second, and their responses.
 //!
-//! A lost heartbeat is not repeated. A response carries the cluster's addresses only if they have changed. The master's
-//! controller decides when a node is down.
+//! A lost heartbeat is not repeated. Most are [deltas](polyfs_master::heartbeat_deltas), and a response carries the cluster's
+//! addresses only if they have changed. The master's controller decides when a node is down.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use openraft_rt::{AsyncRuntime as _, Select2};
 use polyfs_collections::CompactCollect as _;
 use polyfs_master::controller::{LeaderReport, NodeReport, ReplicaReport, SpaceShortage, Weight};
+use polyfs_master::heartbeat_deltas::DeltaEncoder;
 use polyfs_master::peers;
 use polyfs_master::status::Vitals;
 use polyfs_net::runtime::Runtime;
@@ -154,21 +155,20 @@ impl<R: Runtime> Heartbeats<R> {
         }
     }
 
-    /// Handles another node's heartbeat, or redirects it to the master.
-    pub(crate) fn receive(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Heard {
-        let knows = heartbeat.knows;
+    /// Handles another node's heartbeat, or redirects it to the master. `None` refuses a delta.
+    pub(crate) fn receive(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Option<Heard> {
+        let (knows, is_delta) = (heartbeat.knows, extras.is_delta);
         // Only a node that is behind gets a relayed map.
         let version = self.master_client.contact().version();
         let groups = (version > knows).then(|| peers::reported_groups(&heartbeat.report));
-        if let Some(heard) = self
-            .master_client
-            .local()
-            .and_then(|master| master.handle_heartbeat(heartbeat, extras))
-        {
+        let master = self.master_client.local();
+        let heard = master.and_then(|master| master.handle_heartbeat(heartbeat, extras));
+        // A relayed map needs all the sender's groups.
+        if heard.is_some() || is_delta {
             return heard;
         }
         let relayed = groups.map(|groups| peers::relay(self.peers.get(), version, &groups));
-        Heard {
+        Some(Heard {
             master: self
                 .master_client
                 .master_node()
@@ -178,14 +178,15 @@ impl<R: Runtime> Heartbeats<R> {
             move_rate: None,
             is_removed: false,
             level: None,
-        }
+        })
     }
 
     /// Sends heartbeats until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut deltas = DeltaEncoder::default();
         while !self.context.is_stopped() {
             let master = self.master_client.master_node();
-            self.send().await;
+            self.send(&mut deltas).await;
             let now = self.context.runtime().now().mono;
             if self.master_client.contact().expects_changes(now) {
                 self.context.runtime().sleep(FORMING_HEARTBEAT_EVERY).await;
@@ -230,7 +231,7 @@ impl<R: Runtime> Heartbeats<R> {
         }
     }
 
-    async fn send(&self) {
+    async fn send(&self, deltas: &mut DeltaEncoder) {
         let me = self.context.identity().node;
         let mut target = self.master_client.master_node();
         // Each attempt reports on every group.
@@ -243,15 +244,28 @@ impl<R: Runtime> Heartbeats<R> {
             let Some(node) = target.or_else(|| self.master_client.guess_master()) else {
                 return;
             };
-            let (heartbeat, told) = (self.heartbeat(), self.context.runtime().now().mono);
+            let (mut heartbeat, told) = (self.heartbeat(), self.context.runtime().now().mono);
             let level = self.context.links().gate().level().unwrap_or(Level::FIRST);
             let heard = if node == me {
-                Some(self.receive(heartbeat, self.extras().limited_to(level)))
+                self.receive(heartbeat, self.extras().limited_to(level))
             } else {
-                let call = self.extras().into_call(heartbeat, level);
+                let mut extras = self.extras();
+                deltas.encode(node, level, &mut heartbeat, &mut extras);
+                let is_delta = extras.is_delta;
+                let call = extras.into_call(heartbeat, level);
                 let replaced = self.successor_of(self.master_client.master_node());
                 match R::Async::select2(self.master_client.ask_node(node, call), replaced).await {
-                    Select2::First(Some(Reply::Heard(heard))) => Some(heard),
+                    Select2::First(Some(Reply::Heard(heard))) => {
+                        if heard.master == Some(node) {
+                            deltas.record_accepted();
+                        }
+                        Some(heard)
+                    }
+                    // The next attempt is complete.
+                    Select2::First(Some(Reply::Refused(_))) if is_delta => {
+                        target = Some(node);
+                        continue;
+                    }
                     Select2::First(_) => None,
                     // The new master reports this node as down until it has a heartbeat.
                     Select2::Second(()) => {

@@ -286,6 +286,6 @@ pub(crate) trait LocalMaster: Send + Sync {
     /// Serves a request, or names the leader; `answer` is called once.
     fn handle_request(self: Arc<Self>, request: MasterRequest, answer: Answerer);
 
-    /// Handles a heartbeat; `None` if this node does not lead group 0.
+    /// Handles a heartbeat; `None` if this node does not lead group 0, or cannot complete a delta.
     fn handle_heartbeat(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Option<Heard>;
 }

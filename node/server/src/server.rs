@@ -402,7 +402,8 @@ impl<R: Runtime> Server<R> {
             } => Reply::SessionsOver(self.node.end_sessions(group, epoch, &sessions)),
             call => match HeartbeatExtras::from_call(call) {
                 Some((heartbeat, extras)) if heartbeat.report.node == peer.node => {
-                    Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, extras))
+                    let heard = self.node.parts.heartbeats.receive(heartbeat, extras);
+                    heard.map_or(Reply::Refused(Refused::UnknownExtension), Reply::Heard)
                 }
                 _ => Reply::Refused(Refused::NotYours),
             },

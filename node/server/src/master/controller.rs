@@ -69,7 +69,7 @@ impl<R: Runtime> ControllerDriver<R> {
         *self.raising.lock()
     }
 
-    /// Handles a node's heartbeat; `None` if this node does not lead group 0.
+    /// Handles a node's heartbeat; `None` if this node does not lead group 0, or cannot complete a delta.
     pub(super) fn on_heartbeat(
         &self,
         heartbeat: Heartbeat,
@@ -79,46 +79,13 @@ impl<R: Runtime> ControllerDriver<R> {
         let me = self.context.identity().node;
         let node = heartbeat.report.node;
         let boot_id = self.context.links().machine_of(node);
-        let peers = self.leader.with_term(|term_state, now| {
-            let peers = term_state
-                .peers
-                .update_for(&state, &heartbeat.report, heartbeat.knows);
-            if let Some(rate) = extras.slow_uplink {
-                let input = Input::SlowUplink(node, rate);
-                term_state.controller.handle_input(now, &state, input);
-            }
-            if let Some(condition) = extras.condition {
-                term_state
-                    .controller
-                    .record_condition(now.mono, node, condition);
-            }
+        self.leader.with_term(|term_state, now| {
+            let (controller, peers) = (&mut term_state.controller, &mut term_state.peers);
             if let Some(id) = boot_id {
-                term_state.controller.record_boot_id(node, id);
+                controller.record_boot_id(node, id);
             }
-            let vitals = Input::Vitals(node, heartbeat.vitals);
-            term_state.controller.handle_input(now, &state, vitals);
-            if let Some(shortage) = extras.shortage {
-                let input = Input::Shortage(node, shortage);
-                term_state.controller.handle_input(now, &state, input);
-            }
-            if let Some(terms) = extras.terms {
-                term_state
-                    .controller
-                    .handle_input(now, &state, Input::Terms(node, terms));
-            }
-            let input = Input::Report(heartbeat.report);
-            term_state.controller.handle_input(now, &state, input);
-            peers
-        })?;
-        let version = state.header.map_version;
-        Some(Heard {
-            master: Some(me),
-            version,
-            peers,
-            move_rate: Some(state.chosen().move_rate),
-            is_removed: state.removed.contains_key(&node),
-            level: Some(state.level),
-        })
+            controller.handle_heartbeat(now, (me, &state), peers, heartbeat, extras)
+        })?
     }
 
     /// Whether every mount, as of now, supports `level`.
