@@ -6,6 +6,7 @@
 //! a tenth.
 
 mod costs;
+mod load;
 mod passes;
 mod scale;
 
@@ -155,6 +156,15 @@ impl Cluster {
     }
 
     fn report(&mut self) {
+        for (vitals, report) in self.heartbeats() {
+            for input in [Input::Vitals(report.node, vitals), Input::Report(report)] {
+                self.controller.handle_input(self.now, &self.state, input);
+            }
+        }
+    }
+
+    fn heartbeats(&self) -> Vec<(Vitals, NodeReport)> {
+        let mut all = Vec::new();
         for (id, node) in self.nodes.iter().filter(|(_, node)| !node.is_down) {
             let mut used_bytes = 0;
             let replicas = node.held.iter().map(|(replica, of)| {
@@ -192,10 +202,9 @@ impl Cluster {
                 capacity_bytes: node.capacity,
                 ..Vitals::default()
             };
-            for input in [Input::Vitals(*id, vitals), Input::Report(report)] {
-                self.controller.handle_input(self.now, &self.state, input);
-            }
+            all.push((vitals, report));
         }
+        all
     }
 
     fn execute(&mut self, node: NodeId, directive: Directive) {

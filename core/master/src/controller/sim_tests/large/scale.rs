@@ -1,4 +1,4 @@
-//! Thousands of nodes with ten regions each. The cluster starts filled, because growing it takes too many passes.
+//! Thousands of nodes with 30 or 300 replicas each. The cluster starts filled, because growing it takes too many passes.
 
 use polyfs_schema::place::PLACES;
 
@@ -132,5 +132,14 @@ fn messages_stay_small_as_the_cluster_grows() {
             nodes * REGIONS_PER_NODE
         );
         costs::measure(&mut filled(nodes, nodes * REGIONS_PER_NODE));
+    }
+}
+
+#[test]
+#[ignore = "a measurement; cargo xtask nightly scale runs it"]
+fn the_masters_work_follows_change() {
+    for (nodes, replicas) in [(10_000, 30), (1000, 300)] {
+        println!("load of {nodes} nodes with {replicas} replicas and a mount each");
+        load::measure(filled(nodes, nodes * replicas / 3));
     }
 }
