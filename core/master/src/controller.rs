@@ -9,7 +9,7 @@
 //! proposal) and destroyed (a directive). A move also marks one replica as leaving.
 //!
 //! Each pass builds a `survey` of the cluster, in time about linear in the number of replicas, and `decide` turns it into
-//! outputs.
+//! outputs. In a large cluster, that runs on a copy of the controller: see [`Pass`].
 
 mod absences;
 mod admin;
@@ -20,6 +20,8 @@ mod decide;
 mod formation;
 mod free_space;
 pub mod health;
+mod heartbeats;
+mod idleness;
 mod lag;
 mod leaders;
 mod level;
@@ -28,6 +30,7 @@ mod members;
 mod mount_problems;
 mod mounts;
 mod moves;
+mod pass;
 mod policy_checks;
 mod quorums;
 mod shared_pools;
@@ -44,6 +47,7 @@ mod volume_health;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString as _};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -66,6 +70,7 @@ use polyfs_schema::writer::{CommitCount, WriteCount};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
+pub use self::pass::{Decisions, Pass};
 use super::domains::Domains;
 use super::entry::Entry;
 use super::state::MasterState;
@@ -81,7 +86,8 @@ pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The same after a pass without outputs, from [`MANY_GROUPS`] on. Passes are then most of an idle master's work, and
 /// would slow a long queue of elections.
 const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(3);
-const MANY_GROUPS: usize = 1000;
+/// From this many groups on, a survey takes several milliseconds.
+pub const MANY_GROUPS: usize = 1000;
 /// A member is lost once its live node has not reported it for this long (P1). So is one that has been suspect for this long,
 /// if its group has a quorum without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -120,13 +126,18 @@ pub enum Output {
     Direct(NodeId, Directive),
 }
 
-/// The controller of one master, for one term.
+/// The controller of one master, for one term. A clone shares the replicas' reports.
+#[derive(Clone)]
 pub struct Controller {
     since: Instant,
     next_pass: Instant,
     passes: usize,
+    /// Whether the caller runs the passes of a large cluster.
+    detaches_passes: bool,
+    idleness: idleness::Idleness,
     /// The time of each node's last heartbeat, and its replicas sorted by group.
-    heartbeats: SortedMap<NodeId, (Instant, Vec<ReplicaReport>)>,
+    heartbeats: SortedMap<NodeId, (Instant, Arc<[ReplicaReport]>)>,
+    delta_bases: SortedMap<NodeId, heartbeats::DeltaBase>,
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
@@ -143,7 +154,7 @@ pub struct Controller {
     /// The highest term in which each group has reported a leader.
     terms: SortedMap<GroupId, u64>,
     /// From each node's last heartbeat.
-    replica_terms: SortedMap<NodeId, ReplicaTerms>,
+    replica_terms: SortedMap<NodeId, Arc<ReplicaTerms>>,
     transfers: transfers::TransferAttempts,
     mounts: mounts::Mounts,
     uplinks: uplinks::Uplinks,
@@ -204,7 +215,10 @@ impl Controller {
             since: now.mono,
             next_pass: now.mono,
             passes: 0,
+            detaches_passes: false,
+            idleness: idleness::Idleness::new(now.mono),
             heartbeats: SortedMap::new(),
+            delta_bases: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
             conditions: conditions::Conditions::NONE,
@@ -241,13 +255,16 @@ impl Controller {
 
     /// Handles one input against the applied state. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
+        if self.is_change(now.mono, &input) {
+            self.idleness.note_change(now.mono);
+        }
         match input {
             Input::Tick => {}
             Input::MountOverdue => self.overdue.extend(now.mono),
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Shortage(node, shortage) => self.shortages.record(node, shortage),
-            Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
+            Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms.into())),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
             Input::Report(report) => {
@@ -256,19 +273,46 @@ impl Controller {
                 }
             }
         }
-        if now.mono >= self.next_pass {
+        if now.mono >= self.next_pass && !self.is_detached(state) {
             self.next_pass = self.formation.next_pass(now.mono, state);
             self.run_pass(now.mono, state);
-            let absences = self.absences.entries(now.wall, state);
-            self.outputs
-                .extend(absences.into_iter().map(Output::Propose));
-            if state.groups.len() >= MANY_GROUPS
-                && self.outputs.is_empty()
-                && (self.newly_led.is_empty() || self.leaderless.len() > UNPACED_REPLICAS_MAX)
-            {
+            self.propose_absences(now, state);
+            if state.groups.len() >= MANY_GROUPS && self.outputs.is_empty() && self.may_rest() {
                 self.next_pass = now.mono + IDLE_PASS_INTERVAL;
             }
         }
+    }
+
+    /// Whether an input may alter the next pass at once. [`Self::record_report`] compares reports.
+    fn is_change(&self, now: Instant, input: &Input) -> bool {
+        match input {
+            Input::MountOverdue | Input::Shortage(..) => true,
+            Input::Vitals(node, vitals) => {
+                let before = self.vitals.get(node);
+                self.silence(now, *node) >= ALIVE_WITHIN
+                    || before.is_some_and(|it| idleness::is_significant(it, vitals))
+            }
+            Input::Terms(node, terms) => {
+                let before = self.replica_terms.get(node);
+                before.is_some_and(|it| **it != *terms)
+            }
+            Input::Tick
+            | Input::Report(_)
+            | Input::Mount(..)
+            | Input::Unmounted(_)
+            | Input::SlowUplink(..) => false,
+        }
+    }
+
+    fn propose_absences(&mut self, now: Now, state: &MasterState) {
+        let absences = self.absences.entries(now.wall, state);
+        self.outputs
+            .extend(absences.into_iter().map(Output::Propose));
+    }
+
+    /// Whether a pass without outputs may be followed by [`IDLE_PASS_INTERVAL`].
+    fn may_rest(&self) -> bool {
+        self.newly_led.is_empty() || self.leaderless.len() > UNPACED_REPLICAS_MAX
     }
 
     /// Records the boot ID of a node's kernel. Repeated with each heartbeat.
@@ -278,6 +322,9 @@ impl Controller {
 
     /// Records the verdict of a node's failure detector. Repeated with each heartbeat.
     pub fn record_condition(&mut self, now: Instant, node: NodeId, condition: Condition) {
+        if self.conditions.of(node).map(|it| it.fitness) != Some(condition.fitness) {
+            self.idleness.note_change(now);
+        }
         if self.conditions.record(now, node, condition) {
             // Its leaders must leave at once.
             self.next_pass = self.next_pass.min(now);
@@ -322,6 +369,7 @@ impl Controller {
     fn record_report(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
         let NodeReport { node, mut replicas } = report;
         replicas.compact_sort_by_key(|held| held.group);
+        self.delta_bases.remove(&node);
         let before = self.heartbeats.remove(&node).map(|(_, before)| before);
         if before.is_none()
             && let Some(pass) = self.formation.node_arrived(now, state)
@@ -329,6 +377,9 @@ impl Controller {
             self.next_pass = self.next_pass.min(pass);
         }
         let before = before.unwrap_or_default();
+        if *before != *replicas {
+            self.idleness.note_change(now);
+        }
         if !led(&before).eq(led(&replicas)) {
             self.note_new_leaders(now, node, &replicas);
             for group in led(&before) {
@@ -361,7 +412,7 @@ impl Controller {
                     .push_back(Output::Propose(Entry::Split { group, split }));
             }
         }
-        self.heartbeats.insert(node, (now, replicas));
+        self.heartbeats.insert(node, (now, replicas.into()));
     }
 
     /// Must run before this report's claims are recorded.
@@ -382,12 +433,23 @@ impl Controller {
     }
 
     fn run_pass(&mut self, now: Instant, state: &MasterState) {
+        self.refresh(now, state);
         self.passes = self.passes.wrapping_add(1);
+        let decisions = self.decide(now, state);
+        self.splits.clear();
+        self.outputs.clear();
+        self.adopt(now, decisions);
+    }
+
+    /// Follows the state's nodes and settings, and expires old records. It visits each node, but not each group.
+    fn refresh(&mut self, now: Instant, state: &MasterState) {
         self.dead_after = state.chosen().dead_after;
         let dead_or_removed = state.dead.iter().chain(state.removed.keys());
         self.dead_or_removed = dead_or_removed.copied().collect();
         self.heartbeats
             .retain(|node, _| state.nodes.contains_key(node));
+        self.delta_bases
+            .retain(|node, _| self.heartbeats.contains_key(node));
         let unreported = state
             .nodes
             .keys()
@@ -423,28 +485,9 @@ impl Controller {
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led
             .retain(|_, at| now.since(*at) < leaders::NEW_LEADER_PERIOD);
-        let survey = survey::Survey::new(self, now, state, None);
-        let (faults, receiving) = (survey.faults(), survey.receiving());
-        let (planned, transferred) = decide::Plan::new(&survey).decide();
-        // These come first, because the plan's last entries raise the versions of groups.
-        let (mut outputs, rebuilds) = self.shortages.plan(&survey);
-        outputs.extend(planned);
-        let leaderless = survey.leaderless();
-        (self.lag, self.stalls) = (self.lag.next(&survey), self.stalls.next(&survey));
-        self.leaderless = leaderless;
-        self.shortages.commit(rebuilds);
-        (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
-        for (group, target) in transferred {
-            self.transferred.insert(group, (now, target));
-            if let Some((leader, ..)) = self.leader(now, group) {
-                self.transfers.record(now, group, leader, target);
-            }
-        }
-        self.splits.clear();
-        self.outputs.extend(self.raise(now, state));
     }
 
-    /// The next output. The next pass discards those that were not fetched.
+    /// The next output. The next pass may discard those that were not fetched.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

@@ -6,6 +6,8 @@
 //! a tenth.
 
 mod costs;
+mod load;
+mod passes;
 mod scale;
 
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ use crate::state::BootstrapNode;
 const ZONES: u64 = 10;
 const TIB: u64 = 1 << 40;
 
+#[derive(Clone)]
 struct Group {
     members: BTreeMap<ReplicaId, Role>,
     leader: ReplicaId,
@@ -31,7 +34,7 @@ struct Group {
     content: Content,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Node {
     capacity: u64,
     is_down: bool,
@@ -50,6 +53,7 @@ struct Effort {
     slowest: Duration,
 }
 
+#[derive(Clone)]
 struct Cluster {
     rng: Rng,
     now: Now,
@@ -152,6 +156,15 @@ impl Cluster {
     }
 
     fn report(&mut self) {
+        for (vitals, report) in self.heartbeats() {
+            for input in [Input::Vitals(report.node, vitals), Input::Report(report)] {
+                self.controller.handle_input(self.now, &self.state, input);
+            }
+        }
+    }
+
+    fn heartbeats(&self) -> Vec<(Vitals, NodeReport)> {
+        let mut all = Vec::new();
         for (id, node) in self.nodes.iter().filter(|(_, node)| !node.is_down) {
             let mut used_bytes = 0;
             let replicas = node.held.iter().map(|(replica, of)| {
@@ -189,10 +202,9 @@ impl Cluster {
                 capacity_bytes: node.capacity,
                 ..Vitals::default()
             };
-            for input in [Input::Vitals(*id, vitals), Input::Report(report)] {
-                self.controller.handle_input(self.now, &self.state, input);
-            }
+            all.push((vitals, report));
         }
+        all
     }
 
     fn execute(&mut self, node: NodeId, directive: Directive) {
@@ -279,15 +291,35 @@ impl Cluster {
         self.controller.next_pass = self.now.mono + PASS_INTERVAL;
         self.report();
         self.controller.next_pass = self.now.mono;
+        let shared = self
+            .controller
+            .detaches_passes
+            .then(|| Arc::new(self.state.clone()));
         let before = cpu();
         self.controller
             .handle_input(self.now, &self.state, Input::Tick);
+        if let Some(pass) = shared
+            .as_ref()
+            .and_then(|it| self.controller.begin_pass(self.now, it))
+        {
+            self.controller.finish_pass(self.now.mono, pass.run());
+        }
         let took = cpu() - before;
         (effort.cpu, effort.passes) = (effort.cpu + took, effort.passes + 1);
         effort.slowest = effort.slowest.max(took);
+        let outputs = self.controller.outputs.drain(..).collect();
+        let placed = effort.replicas_placed;
+        let is_busy = self.carry_out(outputs, effort);
+        if effort.replicas_placed > placed {
+            effort.planning += took;
+        }
+        is_busy
+    }
+
+    fn carry_out(&mut self, outputs: Vec<Output>, effort: &mut Effort) -> bool {
         let (mut entries, mut is_busy) = (Vec::new(), false);
         let mut received: BTreeMap<NodeId, usize> = BTreeMap::new();
-        while let Some(output) = self.controller.poll_output() {
+        for output in outputs {
             is_busy |= !matches!(
                 output,
                 Output::Direct(_, Directive::TransferLeader { .. })
@@ -309,7 +341,6 @@ impl Cluster {
         );
         self.state.apply_all(self.now.wall, entries);
         if !received.is_empty() {
-            effort.planning += took;
             self.check_zones();
         }
         is_busy || !self.state.moves.is_empty()
