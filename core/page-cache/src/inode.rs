@@ -9,11 +9,13 @@ mod rules;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
 use crate::accesses::Accesses;
+use crate::inode_lock::InodeLock;
+use crate::mask::Mask;
 use crate::pages::Pages;
 use crate::port::{Action, Caller, Config, Content, Event, OpenMode, Rollback};
 use crate::purge::{Purge, SLOT_TIME};
@@ -47,11 +49,16 @@ pub(crate) struct Inode<T> {
     /// The permissions in the latest reply that the kernel had no reason to ignore.
     permissions: Option<(u16, u32, u32)>,
     handles: SortedMap<Handle, OpenMode>,
+    /// The handles that may write through the page cache.
+    writers: SortedSet<Handle>,
     size: KernelSize,
+    lock: InodeLock,
     pages: Pages,
     /// The kernel's size when it requested a page that reached beyond it. A write that had read that size zeroes the page
     /// from there to its own offset (`fuse_perform_write`).
     outdated_end: Option<u64>,
+    /// Cached bytes beyond the kernel's size, which it may zero at any time. Their page is dropped before the size grows.
+    beyond_end: Option<Mask>,
     /// A mapping has been written back since the file was opened.
     has_stores: bool,
     accesses: Accesses<T>,
@@ -71,9 +78,12 @@ impl<T> Inode<T> {
             is_unannounced: false,
             permissions: None,
             handles: SortedMap::new(),
+            writers: SortedSet::new(),
             size: KernelSize::new(closed.size),
+            lock: InodeLock::default(),
             pages,
             outdated_end: None,
+            beyond_end: None,
             has_stores: false,
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
@@ -154,7 +164,8 @@ impl<T> Inode<T> {
 
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let accesses = self.accesses.deadline(now, self.size.settled(), SLOT_TIME);
-        accesses.into_iter().chain(self.purge.deadline(now)).min()
+        let deadlines = [accesses, self.purge.deadline(now), self.lock_deadline(now)];
+        deadlines.into_iter().flatten().min()
     }
 
     /// The size that the kernel should have.
@@ -181,6 +192,7 @@ impl<T> Inode<T> {
         // A fill runs until its reply, so replies unblock the changes that are queued behind it.
         self.resume_waiters(cx);
         self.start_accesses(cx);
+        self.drop_beyond_end(cx);
         // Those changes may have started an invalidation that needs a waiting reply, and a direct read may have become
         // a waiter that is ready. No later event is certain to resume either.
         self.resume_waiters(cx);
@@ -207,7 +219,10 @@ impl<T> Inode<T> {
                 }
                 self.handles.insert(handle, mode);
             }
+            Event::Writable(handle) => _ = self.writers.insert(handle),
             Event::Inherited(handle, mode) => {
+                self.writers
+                    .extend((!mode.writes_directly).then_some(handle));
                 self.size.include(0);
                 self.size.include(u64::MAX);
                 self.pages.on_filled(0, ALL);
@@ -215,6 +230,7 @@ impl<T> Inode<T> {
             }
             Event::Released(handle) => {
                 self.handles.remove(&handle);
+                self.writers.remove(&handle);
                 let (thread, handle) = (0, Some(handle));
                 self.size
                     .confirm_by_caller(cx.now, Caller { thread, handle });
@@ -232,6 +248,7 @@ impl<T> Inode<T> {
             }
             Event::Raised => self.on_raised(),
             Event::Refreshed(found) => self.on_refreshed(found),
+            Event::InodeUnlocked => self.lock.on_ended(),
             Event::Tick => {
                 // O_TRUNC empties the kernel's file late, even if another thread has written since.
                 self.size.expire(cx.now);

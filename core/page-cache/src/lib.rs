@@ -16,6 +16,7 @@ extern crate alloc;
 
 mod accesses;
 mod inode;
+mod inode_lock;
 mod mask;
 mod pages;
 mod port;

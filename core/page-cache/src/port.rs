@@ -127,6 +127,8 @@ pub enum Report {
     Stat(u64),
     /// GETATTR before a read, or for SEEK_END.
     Read(u64),
+    /// GETATTR that is known to be for SEEK_END, whose caller holds the inode's lock.
+    End(u64),
     /// LOOKUP.
     Entry(u64),
     /// SETATTR without a size, or LINK. The kernel never ignores these.
@@ -139,6 +141,8 @@ pub enum Report {
     Opened,
     /// A granted lock, which has no size.
     Locked,
+    /// The request that [`crate::PageCache::poll_inode_lock`] has caused, which has no size.
+    InodeLocked,
 }
 
 impl Report {
@@ -146,11 +150,12 @@ impl Report {
         match self {
             Self::Stat(size)
             | Self::Read(size)
+            | Self::End(size)
             | Self::Entry(size)
             | Self::Set(size)
             | Self::Created(size)
             | Self::Refresh(size) => Some(size),
-            Self::Opened | Self::Locked => None,
+            Self::Opened | Self::Locked | Self::InodeLocked => None,
         }
     }
 }
@@ -168,6 +173,8 @@ pub enum Event<T> {
         /// The reply has `FOPEN_KEEP_CACHE`.
         keeps_pages: bool,
     },
+    /// The reply that is being sent lets a program write through the page cache with this handle.
+    Writable(Handle),
     /// An earlier process has opened this handle, so nothing is known about the kernel's state.
     Inherited(Handle, OpenMode),
     /// RELEASE.
@@ -192,6 +199,8 @@ pub enum Event<T> {
     Raised,
     /// An [`Action::Refresh`] has ended, with the kernel's size afterwards if the file could be reached.
     Refreshed(Option<u64>),
+    /// The system call for [`crate::PageCache::poll_inode_lock`] has ended.
+    InodeUnlocked,
     /// An [`Action::Poll`] has ended.
     Polled,
     /// A timer has expired.

@@ -95,7 +95,7 @@ impl<T> PageCache<T> {
                 self.closed.remove(&ino);
                 Vec::new()
             }
-            Event::Released(_) | Event::Polled | Event::Tick => Vec::new(),
+            Event::Released(_) | Event::InodeUnlocked | Event::Polled | Event::Tick => Vec::new(),
             event => {
                 let content = content();
                 self.activate(now, ino, content);
@@ -201,6 +201,19 @@ impl<T> PageCache<T> {
             self.report_closed(ino, size);
             true
         })
+    }
+
+    /// Whether the adapter must now make a system call that sends a request under the kernel's lock of this inode. Call it
+    /// after each event. The request is a [`crate::Report::InodeLocked`], and [`Event::InodeUnlocked`] follows in any case.
+    pub fn poll_inode_lock(&mut self, ino: Ino) -> bool {
+        let file = self.active.get_mut(&ino);
+        file.is_some_and(|file| file.inode.poll_lock())
+    }
+
+    /// Whether a reply with this size would wait for the inode's lock, so that [`crate::Report::End`] makes a difference.
+    #[must_use]
+    pub fn needs_inode_lock(&self, ino: Ino, size: u64) -> bool {
+        self.inode(ino).is_some_and(|inode| inode.needs_lock(size))
     }
 
     /// When the next [`Event::Tick`] is due, and for which file.

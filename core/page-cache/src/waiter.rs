@@ -6,6 +6,15 @@ use core::ops::Range;
 use crate::port::{Caller, JobId, RequestId};
 use crate::size::Effect;
 
+/// Whether a request's caller holds the inode's lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Lock {
+    #[default]
+    NotHeld,
+    MaybeHeld,
+    Held,
+}
+
 /// What must happen before a request proceeds.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
@@ -20,6 +29,7 @@ pub(crate) struct Needs {
     pub(crate) lowering: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     pub(crate) follows_growth: bool,
+    pub(crate) lock: Lock,
     /// No write-back of these bytes may be running.
     pub(crate) written: Range<u64>,
 }

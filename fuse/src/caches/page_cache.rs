@@ -1,10 +1,12 @@
 //! Drives the state machine of the kernel's sizes and pages: gives it events and time, and performs its actions.
 
 use std::cell::Cell;
+use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use fuser::INodeNo;
 use parking_lot::{Mutex, RwLock};
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{
@@ -55,7 +57,7 @@ pub(crate) struct PageCache {
     numbers: Numbers,
     invalidator: Invalidator,
     mount: OnceLock<Arc<OwnMount>>,
-    /// The threads that are refreshing a file.
+    /// The threads that are refreshing a file, or locking its inode.
     refreshers: Arc<Mutex<Vec<u32>>>,
     /// Held shared from the decision on a reply's size until that reply is sent.
     sending_size: RwLock<()>,
@@ -187,6 +189,10 @@ impl PageCache {
         self.state.lock().machine.rollback(now, ino, caller, size)
     }
 
+    pub(crate) fn needs_inode_lock(&self, ino: Ino, size: u64) -> bool {
+        self.state.lock().machine.needs_inode_lock(ino, size)
+    }
+
     pub(crate) fn is_refresher(&self, tid: u32) -> bool {
         self.refreshers.lock().contains(&tid)
     }
@@ -256,6 +262,7 @@ impl PageCache {
         };
         let mut state = self.state.lock();
         let mut actions = state.machine.handle(self.client.now(), ino, content, event);
+        let locks_inode = state.machine.poll_inode_lock(ino);
         self.arm(&mut state);
         let has_size =
             |action: &Action<_>| matches!(action, Action::Resume(_, Permit { size: Some(_), .. }));
@@ -268,6 +275,9 @@ impl PageCache {
             self.perform(ino, action);
         }
         drop(sending);
+        if locks_inode {
+            self.lock_inode(ino);
+        }
         for action in actions {
             self.perform(ino, action);
         }
@@ -334,18 +344,37 @@ impl PageCache {
         }
     }
 
+    fn lock_inode(self: &Arc<Self>, ino: Ino) {
+        let this = Arc::clone(self);
+        self.invalidator.run(move |kernel| {
+            if let Err(error) = this.call_mount(kernel, ino, OwnMount::lock_inode) {
+                polyfs_log::debug!(?ino, %error, "cannot lock a file's inode");
+            }
+            this.handle(ino, Event::InodeUnlocked);
+        });
+    }
+
     fn refresh(&self, kernel: &Notifier, ino: Ino) -> Option<u64> {
-        let (mount, refreshers) = (Arc::clone(self.mount.wait()), Arc::clone(&self.refreshers));
-        let (number, path) = (self.numbers.number(ino), self.client.last_path(ino));
-        let refresh = move || {
-            let tid = nix::unistd::gettid().as_raw().cast_unsigned();
-            refreshers.lock().push(tid);
-            let size = mount.refresh(number, &path);
-            refreshers.lock().retain(|other| *other != tid);
-            size
-        };
-        let size = kernel.call_mount(REFRESH_LIMIT, refresh);
+        let size = self.call_mount(kernel, ino, OwnMount::refresh);
         size.inspect_err(|error| polyfs_log::debug!(?ino, %error, "cannot refresh a file's size"))
             .ok()
+    }
+
+    /// Makes system calls on a file. Their lookups do not wait for its size.
+    fn call_mount<T: Send + 'static>(
+        &self,
+        kernel: &Notifier,
+        ino: Ino,
+        calls: fn(&OwnMount, INodeNo, &[u8]) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (mount, refreshers) = (Arc::clone(self.mount.wait()), Arc::clone(&self.refreshers));
+        let (number, path) = (self.numbers.number(ino), self.client.last_path(ino));
+        kernel.call_mount(REFRESH_LIMIT, move || {
+            let tid = nix::unistd::gettid().as_raw().cast_unsigned();
+            refreshers.lock().push(tid);
+            let result = calls(&mount, number, &path);
+            refreshers.lock().retain(|other| *other != tid);
+            result
+        })
     }
 }

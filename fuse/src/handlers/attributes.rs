@@ -67,6 +67,10 @@ pub(crate) fn get(
         }
         Ok(Reply::Attr(attr)) => {
             let pages = Arc::clone(&this.pages);
+            let seeks = handle.is_some()
+                && pages.needs_inode_lock(ino, attr.size)
+                && signals::waits_in(tid, &[libc::SYS_lseek]);
+            let report = if seeks { Report::End } else { report };
             let reply = move |mut attr, is_cacheable: bool| {
                 let is_hidden = !is_refresh && hide_own_writes(&this, purpose, &mut attr);
                 let timeout = match is_cacheable && !is_hidden {

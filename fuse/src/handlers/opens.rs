@@ -57,6 +57,13 @@ fn register(
     reply
 }
 
+/// Reports a handle that writes through the page cache. The later, the less often its own open needs the inode's lock.
+fn report_writable(cx: &Context, ino: Ino, handle: Handle, flags: OpenFlags) {
+    if flags.write && !is_direct(flags, cx.features().maps_direct_files) {
+        cx.pages.handle(ino, Event::Writable(handle));
+    }
+}
+
 /// Makes the call of an open, after a sync if its caller is `sync -f`.
 fn call(
     cx: &Context,
@@ -89,10 +96,13 @@ pub(crate) fn open(
         let Ok(Reply::Opened(handle)) = outcome else {
             return reply.error(failure(outcome));
         };
-        let flags = register(&this, ino, handle, flags, this.client.keeps_pages(handle));
-        let reply = move |_| reply.opened(FileHandle(handle.0), flags);
-        this.pages
-            .report(ino, caller.through(None), Report::Opened, reply);
+        let granted = register(&this, ino, handle, flags, this.client.keeps_pages(handle));
+        let pages = Arc::clone(&this.pages);
+        let reply = move |_| {
+            report_writable(&this, ino, handle, flags);
+            reply.opened(FileHandle(handle.0), granted);
+        };
+        pages.report(ino, caller.through(None), Report::Opened, reply);
     };
     call(cx, request, raw_flags, Call::Open { ino, flags }, done);
 }
@@ -115,8 +125,9 @@ fn open_and_truncate(
                     return running
                         .finish(cache::Outcome::Failed, |_| reply.error(failure(outcome)));
                 };
-                let flags = register(&cx, ino, handle, flags, false);
-                let reply = move |_| reply.opened(FileHandle(handle.0), flags);
+                let granted = register(&cx, ino, handle, flags, false);
+                report_writable(&cx, ino, handle, flags);
+                let reply = move |_| reply.opened(FileHandle(handle.0), granted);
                 running.finish(cache::Outcome::Opened(handle), reply);
             });
         },
@@ -144,10 +155,11 @@ pub(crate) fn create(
         let Ok(Reply::Created(attr, handle)) = outcome else {
             return reply.error(failure(outcome));
         };
-        let flags = register(&this, attr.ino, handle, flags, false);
+        let granted = register(&this, attr.ino, handle, flags, false);
+        report_writable(&this, attr.ino, handle, flags);
         let reply = move |attr, _| {
             let (attr, fh) = (numbers.attr(&attr), FileHandle(handle.0));
-            reply.created(&UNCACHED, &attr, Generation(0), fh, flags);
+            reply.created(&UNCACHED, &attr, Generation(0), fh, granted);
         };
         this.pages
             .report_attr(caller.through(Some(handle)), Report::Created, attr, reply);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
+use polyfs_page_cache::Report;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
@@ -13,6 +14,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::context::Context;
+use crate::notify::refresh::LOCK_XATTR;
 use crate::process::caller::Caller;
 use crate::process::privileges::{clear, has_foreign_sgid};
 use crate::protocol::convert;
@@ -70,6 +72,11 @@ pub(crate) fn remove(
     name: &OsStr,
     reply: ReplyEmpty,
 ) {
+    if name == LOCK_XATTR {
+        let (ino, caller) = (cx.numbers.ino(ino), Caller::from(request).through(None));
+        let reply = |_| reply.error(Errno::EOPNOTSUPP);
+        return cx.pages.report(ino, caller, Report::InodeLocked, reply);
+    }
     if let Err(error) = check_xattr(name) {
         return reply.error(error);
     }

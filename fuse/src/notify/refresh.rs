@@ -1,7 +1,7 @@
-//! Makes the kernel reload a file's attributes, by a stat through the mount itself.
+//! System calls through the mount itself, which make the kernel reload a file's attributes or lock its inode.
 //!
 //! No notification lowers the kernel's size, and the kernel may ignore any reply that would. A second stat, from the kernel's
-//! cache, shows whether this one has worked.
+//! cache, shows whether the first has worked.
 
 use std::ffi::OsStr;
 use std::io;
@@ -23,6 +23,9 @@ struct FileHandle {
 
 const FILEID_INO64_GEN: i32 = 0x81;
 
+/// No file has this extended attribute. The kernel checks no permission for names in `system.`.
+pub(crate) const LOCK_XATTR: &str = "system.polyfs_inode_lock";
+
 /// Where this process reaches its own mount.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnMount {
@@ -32,14 +35,30 @@ pub(crate) struct OwnMount {
 }
 
 impl OwnMount {
-    /// Returns the kernel's size afterwards. Without CAP_DAC_READ_SEARCH, the file must still be at the relative `path`.
-    pub(crate) fn refresh(&self, number: INodeNo, path: &[u8]) -> io::Result<u64> {
+    /// Without CAP_DAC_READ_SEARCH, the file must still be at the relative `path`.
+    fn open(&self, number: INodeNo, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(&self.path, flags, Mode::empty())?;
-        let file = open_by_handle(&root, number).or_else(|_| {
+        open_by_handle(&root, number).or_else(|_| {
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             rustix::fs::openat(&root, OsStr::from_bytes(path), flags, Mode::empty())
-        })?;
+        })
+    }
+
+    /// Makes the kernel send a REMOVEXATTR of [`LOCK_XATTR`], during which it holds the inode's lock (`vfs_removexattr`).
+    pub(crate) fn lock_inode(&self, number: INodeNo, path: &[u8]) -> io::Result<()> {
+        let file = self.open(number, path)?;
+        // fremovexattr(2) refuses an O_PATH descriptor.
+        let link = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+        match rustix::fs::removexattr(link, LOCK_XATTR) {
+            Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+            result => Ok(result?),
+        }
+    }
+
+    /// Returns the kernel's size afterwards.
+    pub(crate) fn refresh(&self, number: INodeNo, path: &[u8]) -> io::Result<u64> {
+        let file = self.open(number, path)?;
         stat(&file, AtFlags::STATX_FORCE_SYNC)?;
         let cached = stat(&file, AtFlags::STATX_DONT_SYNC)?;
         let device = format!("{}:{}", cached.stx_dev_major, cached.stx_dev_minor);

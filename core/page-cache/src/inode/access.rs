@@ -10,7 +10,7 @@ use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
 use crate::purge::SLOT_TIME;
 use crate::size::Effect;
 use crate::stale::stale_bytes;
-use crate::waiter::{Needs, Then};
+use crate::waiter::{Lock, Needs, Then};
 
 impl<T> Inode<T> {
     pub(super) fn begin(
@@ -103,7 +103,8 @@ impl<T> Inode<T> {
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
                 let (size, end) = (self.file_size(), &mut self.outdated_end);
-                let stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
+                let mut stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
+                stale.extend(self.beyond_end.take());
                 entry.repair = self.repair(cx, change, stale);
             }
         }
@@ -127,6 +128,10 @@ impl<T> Inode<T> {
         let repair = entry.repair;
         let mut needs = Needs {
             jobs: Vec::from_iter(repair),
+            lock: match entry.access.is_change() {
+                true => Lock::Held,
+                false => Lock::NotHeld,
+            },
             ..Needs::default()
         };
         if let Access::Write {

@@ -65,6 +65,20 @@ impl<T> Inode<T> {
             .then(|| self.pages.start(job, size, &mut cx.out))
     }
 
+    /// Drops the page with bytes beyond the kernel's size, once a raise can follow. Earlier, it would only be read again.
+    pub(super) fn drop_beyond_end(&mut self, cx: &mut Context<'_, T>) {
+        if self.beyond_end.is_some() && self.may_grow(cx.now) {
+            let masks = Vec::from_iter(self.beyond_end.take());
+            let job = Job {
+                ranges: self.pages.cached(&self.pages.covering(&masks[0].range)),
+                masks,
+                awaits_readers: true,
+                ..Job::default()
+            };
+            self.start_repair(cx, job);
+        }
+    }
+
     /// Drops the pages whose `stale` bytes a change has made wrong.
     pub(super) fn repair(
         &mut self,

@@ -4,9 +4,11 @@ use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{Context, Inode};
+use crate::inode_lock::FILL_TIME;
+use crate::mask::{Condition, Mask};
 use crate::port::{Access, Action, Caller, Permit, Report};
 use crate::size::Effect;
-use crate::waiter::{Needs, Then, Waiter};
+use crate::waiter::{Lock, Needs, Then, Waiter};
 
 /// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
 const REFRESHES_MAX: u8 = 16;
@@ -21,7 +23,7 @@ impl<T> Inode<T> {
     ) {
         self.size.confirm_by_caller(cx.now, caller);
         self.failed_writes.on_report(caller, report);
-        let (needs, then) = match report {
+        let (mut needs, then) = match report {
             Report::Set(size) => {
                 // If this reply extended the file, the kernel would zero pages that are read right after it.
                 let needs = Needs {
@@ -38,7 +40,7 @@ impl<T> Inode<T> {
             }
             Report::Refresh(size) => return self.answer_refresh(cx, caller, size, token),
             Report::Stat(size) => (self.needs(self.size.visible()), Then::Report(size)),
-            Report::Read(size) | Report::Entry(size) => {
+            Report::Read(size) | Report::End(size) | Report::Entry(size) => {
                 if caller.handle.is_some() {
                     self.pages.note_reader(caller.thread);
                 }
@@ -49,6 +51,19 @@ impl<T> Inode<T> {
                 self.outdated_end.take_if(|_| report == Report::Locked);
                 (self.needs(self.size.settled().low), Then::Nothing)
             }
+            Report::InodeLocked => {
+                self.lock.on_locked();
+                let needs = Needs {
+                    size: self.lagging(),
+                    ..Needs::default()
+                };
+                (needs, Then::Nothing)
+            }
+        };
+        needs.lock = match report {
+            Report::Set(_) | Report::End(_) | Report::InodeLocked => Lock::Held,
+            Report::Read(_) => Lock::MaybeHeld,
+            _ => Lock::NotHeld,
         };
         self.wait(caller, needs, then, token);
     }
@@ -86,11 +101,14 @@ impl<T> Inode<T> {
         while index < self.waiters.len() {
             let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
             let is_empty = self.file_size() == 0;
+            let is_locked_out = self.lock.has_waited(cx.now, FILL_TIME) && !self.may_grow(cx.now);
             let Waiter { needs, then, .. } = &mut self.waiters[index];
+            let fills = matches!(then, Then::Fill(..));
             let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
-            // The invalidation that delays the raise may be waiting for these replies.
+            // The invalidation or the lock's holder that delays the raise may be waiting for these replies.
             if is_empty
-                || (is_blocked && !needs.follows_growth && (sets || matches!(then, Then::Fill(..))))
+                || (is_blocked && !needs.follows_growth && (sets || fills))
+                || (is_locked_out && fills)
             {
                 self.is_unannounced |= needs.size.take().is_some();
             }
@@ -143,6 +161,13 @@ impl<T> Inode<T> {
                     if range.start + bytes < range.end {
                         // `fuse_short_read`
                         self.size.may_fall_to(range.start + bytes);
+                    }
+                    let low = self.size.settled().low;
+                    if low < range.start + bytes && bytes > 0 && !self.may_grow(now) {
+                        self.beyond_end = Some(Mask {
+                            range: low..range.start + bytes,
+                            condition: Condition::Zeroed,
+                        });
                     }
                     self.pages.on_filled(caller.thread, range);
                 }

@@ -1,11 +1,15 @@
 //! Raises and lowers the kernel's size to the file's.
 
+use core::time::Duration;
+
 use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use super::{Context, Inode};
+use crate::inode_lock::{FILL_TIME, SEEK_TIME, WAIT_MAX};
 use crate::pages::Job;
-use crate::port::{Action, Caller, Permit};
-use crate::waiter::Waiter;
+use crate::port::{Access, Action, Caller, Permit};
+use crate::waiter::{Lock, Then, Waiter};
 
 impl<T> Inode<T> {
     /// Starts the notifications that waiters need, or that announce another mount's change.
@@ -13,10 +17,21 @@ impl<T> Inode<T> {
         let announces = self.is_unannounced && self.is_open() && !planted!("growth_not_pushed");
         let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
         let wants_refresh = needs.clone().any(|it| it.refreshes > 0 || it.lowering);
-        let wants_raise = needs.any(|it| it.size.is_some());
+        let wants_raise =
+            needs.any(|it| it.size.is_some()) || (announces && self.lagging().is_some());
         let is_free = !self.size.is_raising() && self.may_raise();
-        self.is_unannounced &= !is_free || self.size.is_refreshing();
-        if is_free && (wants_raise || (announces && self.lagging().is_some())) {
+        let lacks_lock = wants_raise && !self.may_grow(cx.now);
+        if lacks_lock {
+            self.lock.start_waiting(cx.now);
+            // A local change may explain the growth, and would keep the lock until its reply anyway.
+            if is_free && !self.accesses.running().any(Access::is_change) {
+                self.lock.request();
+            }
+        } else if is_free || !wants_raise {
+            self.lock.stop_waiting();
+        }
+        self.is_unannounced &= !is_free || lacks_lock || self.size.is_refreshing();
+        if is_free && wants_raise && !lacks_lock {
             self.accesses.on_raise(self.size.settled().low);
             self.size.start_raise(self.file_size());
             cx.out.push(Action::RaiseSize(self.file_size()));
@@ -32,6 +47,52 @@ impl<T> Inode<T> {
         }
     }
 
+    /// Whether a raise to `size` could give a buffered write bytes of the file to zero.
+    pub(crate) fn needs_lock(&self, size: u64) -> bool {
+        !self.writers.is_empty() && self.size.settled().low < size
+    }
+
+    pub(crate) fn poll_lock(&mut self) -> bool {
+        self.lock.poll()
+    }
+
+    /// Whether a raise does not have to wait for the inode's lock.
+    pub(super) fn may_grow(&self, now: Instant) -> bool {
+        !self.needs_lock(self.file_size())
+            || self.size.is_raising()
+            || self.awaits_raise(Lock::Held)
+            || self.lock.has_failed()
+            || self.lock.has_waited(now, self.lock_limit())
+            || planted!("raise_without_inode_lock")
+    }
+
+    fn awaits_raise(&self, lock: Lock) -> bool {
+        let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
+        needs.any(|it| it.lock == lock && it.size.is_some())
+    }
+
+    fn lock_limit(&self) -> Duration {
+        match self.awaits_raise(Lock::MaybeHeld) {
+            true => SEEK_TIME,
+            false => WAIT_MAX,
+        }
+    }
+
+    /// When a fill or the raise stops waiting for the lock.
+    pub(super) fn lock_deadline(&self, now: Instant) -> Option<Instant> {
+        let fills = self
+            .waiters
+            .iter()
+            .any(|it| matches!(it.then, Then::Fill(..)));
+        let times = fills
+            .then_some(FILL_TIME)
+            .into_iter()
+            .chain([self.lock_limit()]);
+        times
+            .filter_map(|time| self.lock.deadline(time))
+            .find(|at| *at > now)
+    }
+
     /// The file's size, if the kernel's may stay below it.
     pub(super) fn lagging(&self) -> Option<u64> {
         Some(self.file_size()).filter(|size| self.is_open() && self.size.settled().low < *size)
@@ -39,8 +100,8 @@ impl<T> Inode<T> {
 
     /// The same if pages are being read: when it extends a file, the kernel zeroes them from its old size on.
     pub(super) fn lagging_behind_reads(&self) -> Option<u64> {
-        self.lagging()
-            .filter(|_| self.accesses.locked_pages().next().is_some())
+        let is_read = self.beyond_end.is_some() || self.accesses.locked_pages().next().is_some();
+        self.lagging().filter(|_| is_read)
     }
 
     /// Whether only a refresh can lower the kernel's size to the file's.

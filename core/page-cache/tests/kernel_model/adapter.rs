@@ -26,6 +26,12 @@ pub(crate) const NO_CALLER: Caller = Caller {
     handle: None,
 };
 
+/// A thread of the mount that uses the mount.
+const OWN_CALLER: Caller = Caller {
+    thread: u32::MAX,
+    ..NO_CALLER
+};
+
 pub(crate) struct Adapter {
     machine: RefCell<PageCache<u64>>,
     /// The replies with a size that have yet to be sent.
@@ -66,6 +72,25 @@ impl World {
             }
             self.spawn("action", async |world| world.perform(action).await);
         }
+        if self.adapter.machine.borrow_mut().poll_inode_lock(INO) {
+            self.spawn("inode lock", async |world| world.lock_inode().await);
+        }
+    }
+
+    /// removexattr(2) through the mount itself.
+    async fn lock_inode(&self) {
+        if self.tasks.one_in(4) {
+            // The mount finds the file by its path.
+            self.getattr(OWN_CALLER, Report::Refresh).await;
+        }
+        self.tasks.lock(&self.inode.lock).await;
+        self.mark_if(true, Mark::InodeLocked);
+        self.permit(|token| Event::Report(OWN_CALLER, Report::InodeLocked, token))
+            .await;
+        self.tasks.pause().await;
+        self.inode.lock.set(false);
+        self.tasks.pause().await;
+        self.dispatch(Event::InodeUnlocked);
     }
 
     /// Fires the machine's timer if it is due, and returns the next.
@@ -113,11 +138,7 @@ impl World {
                 Event::Raised
             }
             Action::Refresh => {
-                let refresher = Caller {
-                    thread: u32::MAX,
-                    ..NO_CALLER
-                };
-                let size = self.getattr(refresher, Report::Refresh).await;
+                let size = self.getattr(OWN_CALLER, Report::Refresh).await;
                 self.tasks.pause().await;
                 self.mark_if(self.inode.size.get() > size, Mark::RefreshIgnored);
                 Event::Refreshed(Some(self.inode.size.get()))
@@ -332,6 +353,9 @@ impl World {
 
             self.permit(|token| Event::Report(caller, Report::Opened, token))
                 .await;
+        }
+        if mode.can_dirty && !mode.writes_directly {
+            self.dispatch(Event::Writable(handle));
         }
         (handle, keeps_pages)
     }

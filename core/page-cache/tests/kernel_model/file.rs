@@ -170,9 +170,7 @@ impl File {
     pub(crate) async fn seek_end(&self) -> u64 {
         self.trace(format_args!("lseek"));
         self.with_inode_lock(async {
-            self.world
-                .update_attributes(self.caller, Report::Read)
-                .await;
+            self.world.update_attributes(self.caller, Report::End).await;
             self.world.inode.size.get()
         })
         .await
@@ -312,12 +310,7 @@ impl File {
     /// `fuse_perform_write`. Returns the end of the accepted bytes.
     async fn write_buffered(&self, write: &Write, range: Range<u64>) -> u64 {
         let (world, inode) = (&self.world, &self.world.inode);
-        let hole = inode.size.get()..range.start;
-        let was_dirty = world.zero_extension(hole.clone()).await;
-        world.exclude_if(
-            was_dirty && inode.size.get() > hole.start,
-            Race::StoreInOutdatedHole,
-        );
+        world.zero_extension(inode.size.get()..range.start).await;
         inode.is_unstable.set(inode.size.get() < range.end);
         let mut done = range.start;
         while done < range.end {

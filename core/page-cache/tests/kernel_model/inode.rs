@@ -128,9 +128,10 @@ impl World {
         self.inode.is_unstable.set(false);
     }
 
-    /// Returns whether it has met a dirty page.
-    pub(crate) async fn zero_extension(&self, hole: Range<u64>) -> bool {
-        self.linux > Linux::V6_1 && !hole.is_empty() && self.truncate_pages(hole).await
+    pub(crate) async fn zero_extension(&self, hole: Range<u64>) {
+        if self.linux > Linux::V6_1 && !hole.is_empty() {
+            self.truncate_pages(hole).await;
+        }
     }
 
     /// `fuse_reverse_inval_inode`

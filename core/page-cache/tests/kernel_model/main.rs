@@ -85,6 +85,18 @@ fn unlocked_writers_keep_their_stripes() {
 }
 
 #[test]
+fn writes_beyond_the_end_zero_no_bytes_of_another_mount() {
+    run(
+        Workload::Growth,
+        &[
+            Mark::ShortReadLoweredSize,
+            Mark::RefreshIgnored,
+            Mark::AppendMisplaced,
+        ],
+    );
+}
+
+#[test]
 fn followers_read_what_was_appended() {
     run(
         Workload::Log,

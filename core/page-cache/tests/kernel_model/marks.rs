@@ -15,6 +15,7 @@ marks! {
     ReplyOutdated,
     ShortReadLoweredSize,
     SizeRaised,
+    InodeLocked,
     RefreshIgnored,
     PageLaundered,
     WriteBackMasked,
@@ -46,8 +47,6 @@ pub(crate) enum Race {
     UndrainedWriteBack,
     /// Another mount writes into the range of a fallocate(2), which is read before the kernel zeroes its cache of that range.
     OvertakenFallocate,
-    /// A buffered write reads an outdated size. Before it discards the cache from there on, a mapping dirties a page in it.
-    StoreInOutdatedHole,
     /// A mapping stores beyond the end while another thread's write extends the file there.
     StoreDuringExtension,
 }

@@ -291,6 +291,10 @@ impl World {
         if !page.is_dirty.take() {
             return false;
         }
+        if self.linux >= Linux::V7_3 && page.start < self.inode.size.get() {
+            // `iomap_writeback_handle_eof`
+            (self.inode.size.get()..page.range().end).for_each(|at| page.byte(at).set(0));
+        }
         let (start, mut data) = (page.start, Vec::from_iter(page.bytes.iter().map(Cell::get)));
         self.trace(format_args!("writing back {data:?} at {start}"));
         self.mapping.writing.borrow_mut().insert(start);
@@ -408,9 +412,7 @@ impl World {
     }
 
     /// `truncate_pagecache_range`: discards whole pages even if they are dirty, and zeroes parts of the others.
-    /// Returns whether one was dirty.
-    pub(crate) async fn truncate_pages(&self, range: Range<u64>) -> bool {
-        let mut was_dirty = false;
+    pub(crate) async fn truncate_pages(&self, range: Range<u64>) {
         self.tasks.pause().await;
         for page in self.mapping.within(&range) {
             if !self.lock_page(&page).await {
@@ -423,9 +425,7 @@ impl World {
                 true => self.mapping.remove(&page),
                 false => part.for_each(|at| page.byte(at).set(0)),
             }
-            was_dirty |= page.is_dirty.get();
             page.unlock();
         }
-        was_dirty
     }
 }

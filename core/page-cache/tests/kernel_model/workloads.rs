@@ -31,6 +31,8 @@ pub(crate) enum Workload {
     Locked,
     /// Writers change their own stripes without a lock.
     Stripes,
+    /// The same with stripes of one byte at the end of the file, so that most writes leave a hole in a page.
+    Growth,
     /// Writers append without a lock, and bystanders follow.
     Log,
     /// Writers make any change without a lock. Only the end is checked: the kernel agrees with the stored file.
@@ -43,6 +45,8 @@ pub(crate) struct Programs {
     /// The result of all acknowledged changes. For a log, the order of the records is unknown.
     expected: RefCell<Vec<u8>>,
     records: RefCell<Vec<Vec<u8>>>,
+    /// The ranges in which a writer has begun to punch a hole, or a write that fails.
+    holes: RefCell<Vec<Range<u64>>>,
     flock: Cell<bool>,
     has_conflicts: Cell<bool>,
     last_byte: Cell<u8>,
@@ -57,6 +61,7 @@ impl Programs {
             workload,
             expected: RefCell::default(),
             records: RefCell::default(),
+            holes: RefCell::default(),
             flock: Cell::new(false),
             has_conflicts: Cell::new(workload == Workload::Conflicts),
             last_byte: Cell::new(0),
@@ -116,6 +121,10 @@ impl Programs {
         matches!(self.workload, Workload::Locked | Workload::Conflicts)
     }
 
+    fn has_stripes(&self) -> bool {
+        matches!(self.workload, Workload::Stripes | Workload::Growth)
+    }
+
     /// Checks a result that is defined only while no other thread changes the same bytes.
     fn check(&self, holds: bool, violation: std::fmt::Arguments<'_>) {
         self.world
@@ -154,6 +163,11 @@ impl Programs {
     /// A part of a stripe that belongs to the thread.
     fn stripe(&self, thread: u32) -> Range<u64> {
         let tasks = &self.world.tasks;
+        if self.workload == Workload::Growth {
+            let from = self.size().saturating_sub(tasks.pick(&[0, 0, 3]));
+            let start = from.next_multiple_of(WRITERS.into()) + u64::from(thread);
+            return start..start + 1;
+        }
         let row = u64::from(tasks.one_in(4)) * u64::from(WRITERS);
         let first = (row + u64::from((thread + 1) % WRITERS)) * STRIPE_BYTES;
         let start = first + tasks.draw(0..STRIPE_BYTES);
@@ -174,15 +188,19 @@ impl Programs {
 
     async fn run_remote(&self) {
         let tasks = &self.world.tasks;
-        for _ in 0..tasks.draw(1..7) {
+        let (steps, micros) = match self.workload {
+            Workload::Growth => (32, 500),
+            _ => (7, 5000),
+        };
+        for _ in 0..tasks.draw(1..steps) {
             tasks
-                .sleep(Duration::from_micros(tasks.draw(1..5000)))
+                .sleep(Duration::from_micros(tasks.draw(1..micros)))
                 .await;
             tasks.lock(&self.flock).await;
             let write =
                 |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
             let change = match (self.workload, tasks.draw(0..3)) {
-                (Workload::Stripes, _) => write(self.stripe(0)),
+                (Workload::Stripes | Workload::Growth, _) => write(self.stripe(0)),
                 (Workload::Locked | Workload::Conflicts, 0) => write(self.range()),
                 (Workload::Locked | Workload::Conflicts, 1) => Change::Truncate(self.range().start),
                 _ => Change::Append(self.data(self.length())),
@@ -214,14 +232,21 @@ impl Programs {
         let tasks = &self.world.tasks;
         for _ in 0..tasks.draw(1..4) {
             let file = self.open(thread, false).await;
-            for _ in 0..tasks.draw(1..if thread < WRITERS { 6 } else { 16 }) {
+            let steps = match self.workload {
+                Workload::Growth => 32,
+                _ if thread < WRITERS => 6,
+                _ => 16,
+            };
+            for _ in 0..tasks.draw(1..steps) {
                 tasks.pause().await;
                 match self.workload {
                     _ if thread >= WRITERS => self.stand_by(&file, thread).await,
                     Workload::Locked | Workload::Conflicts => {
                         self.use_whole_file(&file, thread).await
                     }
-                    Workload::Stripes => self.use_stripe(&file, self.stripe(thread)).await,
+                    Workload::Stripes | Workload::Growth => {
+                        self.use_stripe(&file, self.stripe(thread)).await
+                    }
                     Workload::Log => self.write(&file, None, self.length()).await,
                 }
             }
@@ -248,6 +273,7 @@ impl Programs {
         if call == ReadCall::Load && self.workload == Workload::Log {
             range = range.start.min(size)..range.end.min(size);
         }
+        let acknowledged = self.expected.borrow().clone();
         let found = file.read(call, range.clone()).await;
         let read = range.start..range.start + found.len() as u64;
         world.check(
@@ -258,6 +284,19 @@ impl Programs {
             ),
         );
         let race = world.racing_readers.borrow_mut().remove(&thread);
+        // A page fault does not ask for the size.
+        let is_zeroed = |(at, byte): (u64, &u8)| {
+            *byte == 0
+                && (call != ReadCall::Load || at < size)
+                && acknowledged.get(index(at)).is_some_and(|it| *it != 0)
+                && !self.holes.borrow().iter().any(|it| it.contains(&at))
+        };
+        world.check(
+            !self.has_stripes() || race.is_some() || !read.clone().zip(&found).any(is_zeroed),
+            format_args!(
+                "a bystander read zeros: {call:?} {read:?} is {found:?} in {acknowledged:?}"
+            ),
+        );
         let log = &world.client.borrow().file;
         world.check(
             self.workload != Workload::Log || race.is_some() || found == log[within(log, &read)],
@@ -327,6 +366,7 @@ impl Programs {
     async fn use_range(&self, file: &File, range: Range<u64>) {
         match self.choose(12) {
             0 => {
+                self.holes.borrow_mut().push(range.clone());
                 file.allocate(range.clone(), true).await;
                 self.acknowledge(Change::Punch(range));
             }
@@ -360,11 +400,13 @@ impl Programs {
                 bytes
             },
         };
+        let undefined = offset.filter(|_| write.quota < bytes);
+        self.holes
+            .borrow_mut()
+            .extend(undefined.map(|at| at..at + bytes));
         let mut accepted = file.write(&write).await;
         // A failed write leaves its own range undefined.
-        if accepted < bytes
-            && offset.is_some_and(|at| at < self.size() || self.workload == Workload::Stripes)
-        {
+        if accepted < bytes && offset.is_some_and(|at| at < self.size() || self.has_stripes()) {
             write.quota = bytes;
             accepted = file.write(&write).await;
         }
@@ -410,7 +452,7 @@ impl Programs {
             Workload::Log => {
                 found.len() == expected.len() && self.records.borrow().iter().all(is_in_order)
             }
-            Workload::Locked | Workload::Stripes => found == expected,
+            Workload::Locked | Workload::Stripes | Workload::Growth => found == expected,
             Workload::Conflicts => true,
         };
         self.world.check(
