@@ -46,6 +46,8 @@ pub(crate) struct Inode<T> {
     content: Option<Content>,
     /// The size has changed without a local request, and no notification has started since.
     is_unannounced: bool,
+    /// The size after the latest such change.
+    foreign_size: u64,
     /// The permissions in the latest reply that the kernel had no reason to ignore.
     permissions: Option<(u16, u32, u32)>,
     handles: SortedMap<Handle, OpenMode>,
@@ -76,6 +78,7 @@ impl<T> Inode<T> {
         Self {
             content: None,
             is_unannounced: false,
+            foreign_size: 0,
             permissions: None,
             handles: SortedMap::new(),
             writers: SortedSet::new(),

@@ -20,7 +20,7 @@ impl<T> Inode<T> {
                 || (before.change != content.change && !content.is_leased);
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
             if is_foreign && before.size != content.size {
-                self.is_unannounced = true;
+                (self.is_unannounced, self.foreign_size) = (true, content.size);
                 self.await_setters(cx);
                 for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
                     waiter.needs.size = Some(content.size);

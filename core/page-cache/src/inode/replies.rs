@@ -73,6 +73,11 @@ impl<T> Inode<T> {
         let Some(content) = self.content.filter(|_| self.is_open()) else {
             return Needs::default();
         };
+        // `low` may count on a write that has yet to return. Another mount's bytes before it must be readable already.
+        let low = match self.size.visible() {
+            visible if visible < self.foreign_size.min(content.size) => visible,
+            _ => low,
+        };
         let mut needs = Needs {
             jobs: self.pages.repairs().collect(),
             size: Some(content.size).filter(|size| low < *size && !planted!("report_before_raise")),

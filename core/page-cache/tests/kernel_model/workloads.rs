@@ -231,6 +231,7 @@ impl Programs {
     async fn run_local(&self, thread: u32) {
         let tasks = &self.world.tasks;
         for _ in 0..tasks.draw(1..4) {
+            let opened_size = self.size();
             let file = self.open(thread, false).await;
             let steps = match self.workload {
                 Workload::Growth => 32,
@@ -240,7 +241,7 @@ impl Programs {
             for _ in 0..tasks.draw(1..steps) {
                 tasks.pause().await;
                 match self.workload {
-                    _ if thread >= WRITERS => self.stand_by(&file, thread).await,
+                    _ if thread >= WRITERS => self.stand_by(&file, thread, opened_size).await,
                     Workload::Locked | Workload::Conflicts => {
                         self.use_whole_file(&file, thread).await
                     }
@@ -260,9 +261,13 @@ impl Programs {
             .pick(&[ReadCall::Read, ReadCall::Splice, ReadCall::Load])
     }
 
-    async fn stand_by(&self, file: &File, thread: u32) {
+    async fn stand_by(&self, file: &File, thread: u32, opened_size: u64) {
         let (world, call, mut range) = (&self.world, self.read_call(), self.range());
-        let mut size = 0;
+        // The size that the read must reach.
+        let mut size = match call {
+            ReadCall::Read => self.size(),
+            ReadCall::Splice | ReadCall::Load => opened_size,
+        };
         match self.choose(16) {
             0 => return file.touch().await,
             1 | 9 => return world.flush_pages(&ALL).await,
