@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::port::{Caller, JobId, RequestId};
+use crate::port::{Access, Caller, JobId, RequestId};
 use crate::size::Effect;
 
 /// Whether a request's caller holds the inode's lock.
@@ -13,6 +13,16 @@ pub(crate) enum Lock {
     NotHeld,
     MaybeHeld,
     Held,
+}
+
+impl Lock {
+    /// An asynchronous overwrite counts too, although it has released the lock. It needs a raise only if it fails.
+    pub(crate) const fn of(access: &Access) -> Self {
+        match access.is_change() {
+            true => Self::Held,
+            false => Self::NotHeld,
+        }
+    }
 }
 
 /// What must happen before a request proceeds.

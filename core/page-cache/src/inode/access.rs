@@ -128,10 +128,7 @@ impl<T> Inode<T> {
         let repair = entry.repair;
         let mut needs = Needs {
             jobs: Vec::from_iter(repair),
-            lock: match entry.access.is_change() {
-                true => Lock::Held,
-                false => Lock::NotHeld,
-            },
+            lock: Lock::of(&entry.access),
             ..Needs::default()
         };
         if let Access::Write {
