@@ -3,8 +3,27 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::port::{Caller, JobId, RequestId};
+use crate::port::{Access, Caller, JobId, RequestId};
 use crate::size::Effect;
+
+/// Whether a request's caller holds the inode's lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Lock {
+    #[default]
+    NotHeld,
+    MaybeHeld,
+    Held,
+}
+
+impl Lock {
+    /// An asynchronous overwrite counts too, although it has released the lock. It needs a raise only if it fails.
+    pub(crate) const fn of(access: &Access) -> Self {
+        match access.is_change() {
+            true => Self::Held,
+            false => Self::NotHeld,
+        }
+    }
+}
 
 /// What must happen before a request proceeds.
 #[derive(Debug, Default)]
@@ -20,6 +39,7 @@ pub(crate) struct Needs {
     pub(crate) lowering: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     pub(crate) follows_growth: bool,
+    pub(crate) lock: Lock,
     /// No write-back of these bytes may be running.
     pub(crate) written: Range<u64>,
 }

@@ -20,7 +20,7 @@ impl<T> Inode<T> {
                 || (before.change != content.change && !content.is_leased);
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
             if is_foreign && before.size != content.size {
-                self.is_unannounced = true;
+                (self.is_unannounced, self.foreign_size) = (true, content.size);
                 self.await_setters(cx);
                 for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
                     waiter.needs.size = Some(content.size);
@@ -63,6 +63,20 @@ impl<T> Inode<T> {
         let size = self.file_size();
         (!job.ranges.is_empty() || job.tail.is_some() || job.awaits_readers)
             .then(|| self.pages.start(job, size, &mut cx.out))
+    }
+
+    /// Drops the page with bytes beyond the kernel's size, once a raise can follow. Earlier, it would only be read again.
+    pub(super) fn drop_beyond_end(&mut self, cx: &mut Context<'_, T>) {
+        if self.beyond_end.is_some() && self.may_grow(cx.now) {
+            let masks = Vec::from_iter(self.beyond_end.take());
+            let job = Job {
+                ranges: self.pages.cached(&self.pages.covering(&masks[0].range)),
+                masks,
+                awaits_readers: true,
+                ..Job::default()
+            };
+            self.start_repair(cx, job);
+        }
     }
 
     /// Drops the pages whose `stale` bytes a change has made wrong.
