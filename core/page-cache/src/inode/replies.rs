@@ -167,10 +167,13 @@ impl<T> Inode<T> {
                         // `fuse_short_read`
                         self.size.may_fall_to(range.start + bytes);
                     }
-                    let low = self.size.settled().low;
-                    if low < range.start + bytes && bytes > 0 && !self.may_grow(now) {
+                    // The kernel reads no page beyond its size. So a read that passes this page shows that `low` is too
+                    // low, as it is after an upgrade, and zeros in those bytes would be a program's.
+                    let (low, end) = (self.size.settled().low, range.start + bytes);
+                    let is_last_page = low < end && end <= self.pages.round_up(low);
+                    if is_last_page && bytes > 0 && !self.may_grow(now) {
                         self.beyond_end = Some(Mask {
-                            range: low..range.start + bytes,
+                            range: low..end,
                             condition: Condition::Zeroed,
                         });
                     }

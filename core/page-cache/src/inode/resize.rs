@@ -21,10 +21,10 @@ impl<T> Inode<T> {
             needs.any(|it| it.size.is_some()) || (announces && self.lagging().is_some());
         let is_free = !self.size.is_raising() && self.may_raise();
         let lacks_lock = wants_raise && !self.may_grow(cx.now);
-        if lacks_lock {
+        if lacks_lock && is_free {
             self.lock.start_waiting(cx.now);
             // A local change may explain the growth, and would keep the lock until its reply anyway.
-            if is_free && !self.accesses.running().any(Access::is_change) {
+            if !self.accesses.running().any(Access::is_change) {
                 self.lock.request();
             }
         } else if is_free || !wants_raise {
@@ -61,9 +61,16 @@ impl<T> Inode<T> {
         !self.needs_lock(self.file_size())
             || self.size.is_raising()
             || self.awaits_raise(Lock::Held)
+            || self.grows_by_local_copy()
             || self.lock.has_failed()
             || self.lock.has_waited(now, self.lock_limit())
             || planted!("raise_without_inode_lock")
+    }
+
+    /// A copy holds the lock for up to 2 GiB, and no write can zero the bytes that it adds.
+    fn grows_by_local_copy(&self) -> bool {
+        let is_copy = |it: &Access| matches!(it, Access::Allocate { .. });
+        self.foreign_size <= self.size.visible() && self.accesses.running().any(is_copy)
     }
 
     fn awaits_raise(&self, lock: Lock) -> bool {

@@ -9,6 +9,7 @@ mod inode;
 mod marks;
 mod pages;
 mod scheduler;
+mod scripts;
 mod workloads;
 mod world;
 
