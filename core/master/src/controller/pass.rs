@@ -13,7 +13,7 @@ use polyfs_schema::time::{Instant, Now};
 
 use super::decide::Plan;
 use super::lag::Lag;
-use super::shortages::Rebuilds;
+use super::shortages::{Rebuilds, SILENCE_MAX};
 use super::stalls::Stalls;
 use super::survey::Survey;
 use super::{
@@ -102,7 +102,7 @@ impl Controller {
     /// Adopts the decisions of this controller's latest pass, and ignores others. Drain [`Self::poll_output`] afterwards.
     pub fn finish_pass(&mut self, now: Instant, decisions: Decisions) {
         let began = decisions.began;
-        if decisions.origin != (self.since, self.passes) || now.since(began) > PASS_TIME_MAX {
+        if decisions.origin != (self.since, self.passes) || self.is_outdated(began, now) {
             return;
         }
         let is_idle = decisions.outputs.is_empty();
@@ -114,6 +114,15 @@ impl Controller {
         if self.next_pass == began + IDLE_PASS_INTERVAL && !(is_idle && self.may_rest()) {
             self.next_pass = now + PASS_INTERVAL;
         }
+    }
+
+    /// A pass may give up a replica because the nodes of its group have just reported. If it is slow, they must still do so.
+    fn is_outdated(&self, began: Instant, now: Instant) -> bool {
+        let fell_silent =
+            |at: Instant| began.since(at) <= SILENCE_MAX && now.since(at) > SILENCE_MAX;
+        let took = now.since(began);
+        took > PASS_TIME_MAX
+            || took > SILENCE_MAX && self.heartbeats.values().any(|(at, _)| fell_silent(*at))
     }
 
     pub(super) fn decide(&self, now: Instant, state: &MasterState) -> Decisions {

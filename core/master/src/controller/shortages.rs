@@ -27,7 +27,7 @@ const FITS_FOR: Duration = Duration::from_secs(10);
 /// A region is rebuilt on the same node at most this often, in case its size understates the space that it takes.
 const REBUILD_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The voters that remain must have sent a heartbeat this recently.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// A replica that replaces a lost one may leave its node nearly full, down to the usual margin divided by this.
 pub(super) const REBUILD_MARGIN_PART: u64 = 8;

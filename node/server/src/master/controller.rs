@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_master::controller::{Controller, Directive, Input, MANY_GROUPS, Output};
@@ -42,6 +43,8 @@ pub(crate) struct ControllerDriver<R: Runtime> {
     proposing: AtomicBool,
     /// Whether a pass is running on another thread.
     deciding: AtomicBool,
+    /// Held while a large cluster's status is computed, so that requests never occupy the thread of the passes.
+    surveying: Arc<AsyncMutex<()>>,
     /// The feature level to which the outstanding proposal may raise the cluster.
     raising: Mutex<Option<Level>>,
 }
@@ -60,6 +63,7 @@ impl<R: Runtime> ControllerDriver<R> {
             leader: Arc::clone(leader),
             proposing: AtomicBool::new(false),
             deciding: AtomicBool::new(false),
+            surveying: Arc::default(),
             raising: Mutex::default(),
         })
     }
@@ -96,6 +100,8 @@ impl<R: Runtime> ControllerDriver<R> {
     }
 
     pub(super) async fn cluster_status(&self, commits: bool) -> Option<TypedStatus> {
+        // It outlives a caller that stops waiting.
+        let turn = Arc::clone(&self.surveying).lock_owned().await;
         let state = self.leader.state()?;
         let (me, is_large) = (
             self.context.identity().node,
@@ -104,6 +110,7 @@ impl<R: Runtime> ControllerDriver<R> {
         let survey = move |controller: &Controller, mounts: &MountReports, now: Now| {
             let mut status = controller.typed_status(me, &state, commits, now.mono);
             controller.add_mount_problems(now.mono, &state, mounts, &mut status);
+            drop(turn);
             status
         };
         let status = if is_large {

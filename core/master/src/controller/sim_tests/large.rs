@@ -231,8 +231,11 @@ impl Cluster {
                 );
             }
             Directive::TransferLeader { group, to } => {
-                let group = of(groups, group);
-                (group.leader, group.term) = (to, group.term + 1);
+                // For some seconds, the master takes a killed node for alive.
+                if !self.nodes[&self.state.groups[&group].replicas[&to].node].is_down {
+                    let group = of(groups, group);
+                    (group.leader, group.term) = (to, group.term + 1);
+                }
             }
             Directive::Split { group, births, .. } => self.split(group, births),
             Directive::CreateRegion { .. } | Directive::DestroyUnmapped { .. } => {

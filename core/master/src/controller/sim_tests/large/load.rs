@@ -12,7 +12,7 @@ use super::*;
 use crate::heartbeat_deltas::DeltaEncoder;
 use crate::peers::PeerIndex;
 use crate::sessions::{self, Sessions};
-use crate::state::StateVersions;
+use crate::state::{Group as StoredGroup, StateVersions};
 
 const MASTER: NodeId = NodeId(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ impl Master {
     /// Runs rounds until `is_over`, and prints their work.
     fn phase(&mut self, name: &str, is_over: impl Fn(&Self) -> bool) -> Work {
         while !is_over(self) {
-            assert!(self.work.rounds < 400, "{name}: the cluster converges");
+            assert!(self.work.rounds < 400, "{name}: {:?}", self.unrepaired());
             self.cluster.now.mono = self.cluster.now.mono + HEARTBEAT_INTERVAL;
             self.receive_heartbeats();
             self.renew_sessions();
@@ -199,10 +199,11 @@ impl Master {
         });
     }
 
-    fn is_repaired(&self) -> bool {
+    /// The first group with a replica on a failed node.
+    fn unrepaired(&self) -> Option<(&GroupId, &StoredGroup)> {
         let Cluster { state, nodes, .. } = &self.cluster;
-        let mut placed = state.groups.values().flat_map(|it| it.replicas.values());
-        placed.all(|it| !nodes[&it.node].is_down)
+        let mut groups = state.groups.iter();
+        groups.find(|(_, group)| group.replicas.values().any(|it| nodes[&it.node].is_down))
     }
 }
 
@@ -225,7 +226,7 @@ pub(super) fn measure(mut cluster: Cluster) {
     assert!(rest.heartbeat_bytes < 64 * rest.heartbeats);
 
     (0..nodes / 50).for_each(|nth| master.cluster.kill(NodeId(3 + nth * 4 * ZONES)));
-    master.phase("a fiftieth died", Master::is_repaired);
+    master.phase("a fiftieth died", |it| it.unrepaired().is_none());
 
     // The first of these finds the state shared with a reader, such as a pass.
     master.pass = None;

@@ -77,6 +77,20 @@ fn superseded_foreign_and_late_decisions_are_ignored() {
     assert_eq!(cluster.finish(foreign), []);
 }
 
+#[test]
+fn a_slow_pass_is_ignored_if_a_node_fell_silent_meanwhile() {
+    let mut cluster = cluster();
+    cluster.kill(NodeId(50));
+    let dead_after = cluster.state.chosen().dead_after;
+    for another_fails in [false, true] {
+        let pass = cluster.begin_after(dead_after).unwrap();
+        cluster.nodes.get_mut(&NodeId(51)).unwrap().is_down = another_fails;
+        cluster.now.mono = cluster.now.mono + IDLE_PASS_INTERVAL;
+        cluster.report();
+        assert_eq!(cluster.finish(pass).is_empty(), another_fails);
+    }
+}
+
 /// Polls as the master does, and returns the number of passes.
 fn passes_within(cluster: &mut Cluster, time: Duration) -> usize {
     let polls = time.as_secs() / IDLE_PASS_INTERVAL.as_secs();

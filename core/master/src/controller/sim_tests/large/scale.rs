@@ -166,3 +166,8 @@ fn the_masters_work_follows_change() {
         load::measure(filled(nodes, nodes * replicas / 3));
     }
 }
+
+#[test]
+fn a_repair_ends_with_delta_heartbeats_and_detached_passes() {
+    load::measure(filled(100, 1200));
+}
