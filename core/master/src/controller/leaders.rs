@@ -112,6 +112,30 @@ fn slowness_cause(resource: Option<Resource>) -> Cause {
     }
 }
 
+/// Why a leader must move to the site `to`, whatever the pace of transfers.
+fn urgent_cause(
+    survey: &Survey<'_>,
+    info: &GroupSurvey<'_>,
+    leader: Leader<'_>,
+    to: usize,
+    may_escape: bool,
+) -> Option<Cause> {
+    let from = &survey.nodes[leader.site];
+    let is_target_fit = survey.nodes[to].fitness() < Fitness::Slow;
+    let own = info.find(leader.replica);
+    if !from.is_usable {
+        Some(Cause::LeaderDraining)
+    } else if own.is_some_and(|it| it.fault.is_some()) {
+        Some(Cause::LeaderSuspect)
+    } else if from.fitness() == Fitness::Stalled && is_target_fit {
+        Some(Cause::LeaderStalled)
+    } else if from.fitness() == Fitness::Slow && is_target_fit && may_escape {
+        Some(slowness_cause(from.condition.map(|it| it.resource)))
+    } else {
+        None
+    }
+}
+
 impl Plan<'_, '_> {
     pub(super) fn plan_transfers(&mut self) {
         let survey = self.survey;
@@ -172,17 +196,8 @@ impl Plan<'_, '_> {
             let is_worth_it = may_move && last_target.is_none();
             // A slow node may have lost the directive, which is then repeated without the cool-down.
             let may_escape = may_move && last_target != Some(leader.node);
-            let cause = if !survey.nodes[from].is_usable {
-                Cause::LeaderDraining
-            } else if info
-                .find(leader.replica)
-                .is_some_and(|own| own.fault.is_some())
-            {
-                Cause::LeaderSuspect
-            } else if fitness(from) == Fitness::Stalled && fitness(to) < Fitness::Slow {
-                Cause::LeaderStalled
-            } else if fitness(from) == Fitness::Slow && fitness(to) < Fitness::Slow && may_escape {
-                slowness_cause(survey.nodes[from].condition.map(|it| it.resource))
+            let cause = if let Some(cause) = urgent_cause(survey, info, leader, to, may_escape) {
+                cause
             } else if is_region
                 && !is_avoided(target)
                 && is_worth_it
