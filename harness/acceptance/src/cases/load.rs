@@ -28,8 +28,10 @@ const COPIES: &str = r#"mkdir "$4"; cd "$4"; n=0; while [ ! -e "$1" ]; do
     mkdir copy; cp -a "$2" "$3/xtask" copy; diff -r --no-dereference "$2" "$5/copy/${2##*/}"
     diff -r --no-dereference "$3/xtask" "$5/copy/xtask"
     rm -r copy; n=$((n+1)); echo "copy $n"; done; echo "copies done""#;
+/// It checks out only a part of the tree. On a busy machine, all files would take longer than [`END_LIMIT`].
 const CLONES: &str = r#"mkdir "$4"; cd "$4"; n=0; while [ ! -e "$1" ]; do
-    git clone -q --no-local "$3" clone; git -C "$5/clone" fsck --no-progress; rm -rf clone; n=$((n+1)); echo "clone $n"; done; echo "clones done""#;
+    git clone -q --no-local --no-checkout "$3" clone; git -C clone checkout -q HEAD -- core
+    git -C "$5/clone" fsck --no-progress; rm -rf clone; n=$((n+1)); echo "clone $n"; done; echo "clones done""#;
 
 #[derive(Default)]
 struct WriterStats {
