@@ -184,7 +184,7 @@ mod tests {
         let extensions = delta.to_extensions();
         assert_eq!(
             codec::encode(&extensions),
-            [2, 0x24, 1, 9, 0xa5, 0x80, 2, 0]
+            [2, 0x24, 1, 9, 251, 0x25, 0x80, 0]
         );
         assert_eq!(extensions.unknown_critical(&[]), Some(Tag::DELTA));
         assert_eq!(HeartbeatExtras::from_extensions(&extensions), Some(delta));

@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use polyfs_schema::level::Level;
+use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::planted;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::Timestamp;
@@ -105,7 +106,9 @@ impl Pipeline {
         let batch = self.batches.iter_mut().find(|it| !it.unsent.is_empty())?;
         let next = batch.unsent.front()?;
         let is_new = !content.map.find(next.chunk)?.written;
-        let pace = pace.filter(|_| is_new && Pace::covers(next.row_bytes()));
+        // A small file is over too soon to be worth more entries.
+        let is_copy = is_new && batch.mark.size > CHUNK_BYTES;
+        let pace = pace.filter(|_| is_copy && Pace::covers(next.row_bytes()));
         if pace.is_some_and(|it| in_flight as usize >= it.pieces) {
             return None;
         }

@@ -81,7 +81,7 @@ fn zeros_stored_to_an_inherited_mapping_are_written_back() {
     let written = file
         .begin(2, Access::WriteBack(0..4096))
         .parts(0, &[0; 4096]);
-    assert_eq!(written.iter().map(|it| it.len()).sum::<usize>(), 4096);
+    assert_eq!(written.into_iter().flatten().count(), 4096);
 }
 
 #[test]
