@@ -1,7 +1,8 @@
 //! Paces a copy while programs on the same mount wait for commits (docs/design/fairness.md).
 //!
-//! A commit cannot overtake a log entry, and it waits in every queue that the copy fills. So the copy is sent in small
-//! pieces, and only as many at once as complete without much queueing.
+//! A commit cannot overtake a log entry, and it waits in every queue that the copy fills. So the mount measures how fast the
+//! copy can go, and then sends small pieces at a part of that rate. Queueing delay would be a worse signal: the jitter of disks
+//! and networks looks the same.
 
 use core::time::Duration;
 
@@ -15,11 +16,13 @@ const LARGE_BYTES: usize = SHORT_BYTES_MAX + 2 * PAGE_BYTES;
 /// One piece on each of two hops, and one on the disks.
 const WINDOW_MIN: usize = 3 * SMALL_BYTES;
 const SMALL_WINDOW_MAX: usize = 8 * SMALL_BYTES;
-const WINDOW_MAX: usize = 32 * LARGE_BYTES;
-/// A piece may take this much longer than the fastest, plus a quarter.
-const QUEUEING: Duration = Duration::from_millis(5);
-/// The measurement starts again after this time, since a longer path looks like a queue.
+/// A measurement ends after so many bytes, or so much time with pieces in flight.
+const SAMPLE: (u128, Duration) = (8 << 20, Duration::from_secs(1));
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
+/// The copy's share of the measured rate.
+const RATE_PERCENT: u128 = 75;
+/// From so many bytes per second, a large piece delays a commit too little to limit the window.
+const FAST_RATE: u128 = 32 << 20;
 
 /// How one file sends its new chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,14 +40,24 @@ impl Pace {
     }
 }
 
-/// A delay-based window.
+/// The result of a measurement.
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    at: Instant,
+    /// In bytes per second.
+    rate: u128,
+    /// The smoothed latency of the pieces that were submitted since.
+    latency: Duration,
+}
+
+/// A window that holds a copy to [`RATE_PERCENT`] of its rate.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPacer {
     commits_until: Instant,
-    /// The window's bytes above [`WINDOW_MIN`].
-    growth: usize,
-    /// The latency of the fastest piece, and when the measurement began.
-    fastest: Option<(Duration, Instant)>,
+    /// The bytes and the time of the measurement in progress.
+    sample: (u128, Duration),
+    last_completion: Instant,
+    measured: Option<Measured>,
 }
 
 impl CopyPacer {
@@ -55,7 +68,11 @@ impl CopyPacer {
 
     /// `None` while no commits are expected.
     pub(super) fn pace(&self, now: Instant) -> Option<Pace> {
-        let window = WINDOW_MIN + self.growth;
+        let slow = self.current(now).filter(|it| it.rate < FAST_RATE);
+        let window = slow.map_or(usize::MAX, |it| {
+            let bytes = it.rate * RATE_PERCENT / 100 * it.latency.as_micros() / 1_000_000;
+            usize::try_from(bytes).unwrap_or(usize::MAX).max(WINDOW_MIN)
+        });
         let piece_bytes = match window <= SMALL_WINDOW_MAX {
             true => SMALL_BYTES,
             false => LARGE_BYTES,
@@ -66,26 +83,34 @@ impl CopyPacer {
         })
     }
 
-    /// Records a write of a growing file that was submitted at `submitted` and has ended.
+    fn current(&self, now: Instant) -> Option<Measured> {
+        self.measured.filter(|it| now.since(it.at) < MEASURE_EVERY)
+    }
+
+    /// Records a write of a growing file that was submitted at `submitted` and has succeeded.
     pub(crate) fn completed(&mut self, now: Instant, submitted: Instant, bytes: usize) {
-        if now >= self.commits_until || !Pace::covers(bytes) || bytes >= 2 * LARGE_BYTES {
+        if now >= self.commits_until || !Pace::covers(bytes) {
             return;
         }
-        let expired = |(_, began): &mut (_, Instant)| now.since(*began) >= MEASURE_EVERY;
-        if self.fastest.take_if(expired).is_some() {
-            self.growth = 0;
+        let busy = now.since(submitted.max(self.last_completion));
+        self.last_completion = now;
+        self.measured = self.current(now);
+        if let Some(measured) = &mut self.measured {
+            if submitted >= measured.at {
+                measured.latency = (measured.latency * 7 + now.since(submitted)) / 8;
+            }
+            return;
         }
-        let took = now.since(submitted);
-        let (fastest, _) = self.fastest.get_or_insert((took, now));
-        *fastest = took.min(*fastest);
-        let target = *fastest + *fastest / 4 + QUEUEING;
-        // Over one round trip, the window changes in proportion to the error.
-        let step = bytes as u128 * took.abs_diff(target).as_nanos() / took.max(target).as_nanos();
-        let step = usize::try_from(step).unwrap_or(bytes);
-        self.growth = match took < target {
-            true => (self.growth + step).min(WINDOW_MAX - WINDOW_MIN),
-            false => self.growth.saturating_sub(step),
-        };
+        let (bytes, time) = (self.sample.0 + bytes as u128, self.sample.1 + busy);
+        self.sample = (bytes, time);
+        if bytes >= SAMPLE.0 || time >= SAMPLE.1 {
+            self.sample = (0, Duration::ZERO);
+            self.measured = Some(Measured {
+                at: now,
+                rate: bytes * 1_000_000 / time.as_micros().max(1),
+                latency: Duration::ZERO,
+            });
+        }
     }
 }
 
@@ -93,66 +118,46 @@ impl CopyPacer {
 mod tests {
     use super::*;
 
-    /// Copies beside commits over two hops of `megabits`, with `fixed_ms` for round trips and syncs. Returns the link's
-    /// use in percent, and the mean time that a piece is queued.
-    fn copy(
-        pacer: &mut CopyPacer,
-        now: &mut Instant,
-        megabits: u64,
-        fixed_ms: u64,
-    ) -> (u128, Duration) {
+    /// Copies for 30 s beside commits, over two hops of `megabits`. Round trips and syncs take `fixed_ms`, and three times as
+    /// long in every other round. Returns the link's use, and the share of rounds with a queue, in percent.
+    fn copy(megabits: u64, fixed_ms: u64) -> (u128, u64) {
         let sending = |bytes: usize| Duration::from_nanos(bytes as u64 * 8000 / megabits);
-        let (began, mut busy, mut queued, mut rounds) = (*now, Duration::ZERO, Duration::ZERO, 0);
-        while now.since(began) < MEASURE_EVERY * 2 {
-            pacer.note_commit(*now);
-            let pace = pacer.pace(*now).expect("commits are expected");
-            let window = sending(pace.piece_bytes * pace.pieces);
-            let alone = sending(pace.piece_bytes * 2) + Duration::from_millis(fixed_ms);
-            let submitted = *now;
-            *now = submitted + alone.max(window);
-            for _ in 0..pace.pieces {
-                pacer.completed(*now, submitted, pace.piece_bytes);
+        let (mut pacer, began) = (CopyPacer::default(), Instant(0));
+        let (mut now, mut busy, mut queued, mut rounds) = (began, Duration::ZERO, 0, 0);
+        while now.since(began) < MEASURE_EVERY * 3 {
+            pacer.note_commit(now);
+            let pace = pacer.pace(now).expect("commits are expected");
+            let (pieces, submitted) = (pace.pieces.min(16), now);
+            let window = sending(pace.piece_bytes * pieces);
+            let fixed = Duration::from_millis(fixed_ms * (1 + rounds % 2 * 2));
+            let alone = sending(pace.piece_bytes * 2) + fixed;
+            now = submitted + alone.max(window);
+            pacer.note_commit(now);
+            for _ in 0..pieces {
+                pacer.completed(now, submitted, pace.piece_bytes);
             }
             busy += window;
-            queued += window.saturating_sub(alone);
+            queued += u64::from(window > alone + sending(pace.piece_bytes));
             rounds += 1;
         }
-        (
-            busy.as_micros() * 100 / now.since(began).as_micros(),
-            queued / rounds,
-        )
+        let used = busy.as_micros() * 100 / now.since(began).as_micros();
+        (used, queued * 100 / rounds)
     }
 
     #[test]
-    fn a_copy_uses_most_of_any_link_and_queues_little() {
-        for (megabits, fixed_ms) in [
-            (10, 60),
-            (200, 1),
-            (200, 12),
-            (200, 130),
-            (1000, 1),
-            (1000, 12),
-        ] {
-            let mut pacer = CopyPacer::default();
-            let (percent, queued) = copy(&mut pacer, &mut Instant(0), megabits, fixed_ms);
-            let alone = Duration::from_millis(fixed_ms + 2200 / megabits);
+    fn a_copy_uses_most_of_a_slow_link_and_rarely_queues() {
+        for (megabits, fixed_ms) in [(20, 30), (200, 1), (200, 6), (200, 30)] {
+            let (used, queued) = copy(megabits, fixed_ms);
             assert!(
-                percent >= 70,
-                "{megabits} Mbit/s, {fixed_ms} ms: {percent}%"
-            );
-            assert!(
-                queued <= alone / 4 + QUEUEING,
-                "{megabits} Mbit/s, {fixed_ms} ms: {queued:?}"
+                used >= 60 && queued <= 20,
+                "{megabits} Mbit/s, {fixed_ms} ms: {used}% used, {queued}% queued"
             );
         }
     }
 
     #[test]
-    fn a_longer_path_slows_the_copy_only_until_the_next_measurement() {
-        let (mut pacer, mut now) = (CopyPacer::default(), Instant(0));
-        copy(&mut pacer, &mut now, 200, 1);
-        copy(&mut pacer, &mut now, 200, 130);
-        assert!(copy(&mut pacer, &mut now, 200, 130).0 >= 70);
+    fn a_copy_fills_a_fast_link() {
+        assert_eq!(copy(1000, 6).0, 100);
     }
 
     #[test]
