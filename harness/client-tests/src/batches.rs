@@ -219,15 +219,18 @@ fn tar_needs_at_most_five_entries_per_file_and_cp_four() {
 }
 
 #[test]
-fn a_new_chunk_takes_three_entries_only_just_after_a_commit() {
-    let count = |pause| {
+fn the_chunks_of_a_large_file_take_three_entries_only_just_after_a_commit() {
+    let count = |pause, len| {
         let cluster = &mut setup();
         cluster.pass(pause);
-        let file = written(cluster, "a", 1 << 20);
+        let file = written(cluster, "a", len);
         fsync(cluster, file).unwrap();
         entries(cluster)
     };
-    assert_eq!(count(Duration::ZERO), count(COMMITS_EXPECTED_FOR) + 2);
+    for (len, further) in [(1 << 20, 0), (2 << 20, 4)] {
+        let alone = count(COMMITS_EXPECTED_FOR, len);
+        assert_eq!(count(Duration::ZERO, len), alone + further);
+    }
 }
 
 #[test]
