@@ -274,6 +274,25 @@ impl RegionMap {
         nodes.get(after).copied()
     }
 
+    /// As [`Self::node_for`], but each failure of the leader leads to another replica, counted by `detours`. The one after
+    /// the leader may be down too, or go on naming it.
+    pub(super) fn next_node(
+        line: &RegionLine,
+        failed: Option<NodeId>,
+        detours: &mut usize,
+    ) -> Option<NodeId> {
+        let next = Self::node_for(line, failed)?;
+        if failed.is_none() || failed != line.leader {
+            return Some(next);
+        }
+        let nodes = || line.replicas.iter().map(|replica| replica.node);
+        let ring = nodes().skip_while(|node| *node != next).chain(nodes());
+        let ring = ring.take(line.replicas.len());
+        let others = Vec::from_iter(ring.filter(|node| Some(*node) != failed));
+        let turn = core::mem::replace(detours, *detours + 1);
+        Some(*others.get(turn % others.len().max(1)).unwrap_or(&next))
+    }
+
     /// Whether the region of this place is wide enough to keep its own subdirectories.
     pub(super) fn has_spare_buckets(&self, place: Place) -> bool {
         self.find(Space::Meta, place)
@@ -336,6 +355,32 @@ mod tests {
                 leader: None,
             }]);
             assert_eq!(map.has_spare_buckets(Place(0)), keeps);
+        }
+    }
+
+    #[test]
+    fn a_request_reaches_every_replica_while_the_map_names_a_dead_leader() {
+        for (replicas, leader) in [(1, 1), (3, 2), (5, 5), (5, 9)] {
+            let place = |id| ReplicaPlace {
+                replica: polyfs_schema::ids::ReplicaId(id),
+                node: NodeId(id),
+            };
+            let line = RegionLine {
+                group: GroupId(1),
+                space: Space::Meta,
+                places: Places::ALL,
+                epoch: Epoch(1),
+                replicas: (1..=replicas).map(place).collect(),
+                leader: Some(NodeId(leader)),
+            };
+            let (mut tried, mut detours) = (Vec::new(), 0);
+            for _ in 0..2 * replicas {
+                let next = RegionMap::next_node(&line, tried.last().copied(), &mut detours);
+                tried.push(next.unwrap());
+            }
+            assert_eq!(tried[0], NodeId(leader));
+            let is_tried = |id| tried.contains(&NodeId(id));
+            assert!((1..=replicas).all(is_tried), "{tried:?}");
         }
     }
 

@@ -27,6 +27,13 @@ use crate::port::{MessageId, Output};
 
 /// The retry delay when the master is unreachable.
 const MASTER_PAUSE: Duration = Duration::from_millis(200);
+/// Requests that fail for longer than a failover takes may show that the changes of the map are not enough: `recover` can
+/// reuse its versions.
+const WHOLE_MAP_AFTER: Duration = Duration::from_secs(5);
+/// The time between whole maps while they go on failing.
+const WHOLE_MAP_INTERVAL: Duration = Duration::from_secs(60);
+/// Failures that are further apart belong to different outages.
+const OUTAGE_GAP: Duration = Duration::from_secs(3);
 
 /// The purpose of a request to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +86,8 @@ pub(super) struct Session {
     map_wanted: bool,
     /// The version of the installed map; `None` while the whole map is needed.
     map_base: Option<u64>,
+    /// When a request last failed, and from when on a failure fetches the whole map.
+    failures: Option<(Instant, Instant)>,
     /// Buffered writes may not fit. True until the first renewal.
     low_on_space: bool,
     /// The latest known version of the region map.
@@ -113,6 +122,7 @@ impl Session {
             valid_until: Instant(0),
             map_wanted: true,
             map_base: None,
+            failures: None,
             low_on_space: true,
             map_version: 0,
             root: None,
@@ -304,7 +314,22 @@ impl Session {
         }
     }
 
-    /// Fetches the whole region map again. Unlike its changes, it names the current leader of every region.
+    /// A request has found no leader, so the replicas may have moved. The replicas name their leader: after the death of a
+    /// node, the whole map for each mount would overload the master.
+    pub(super) fn on_routing_failure(&mut self, env: &mut Env) {
+        let now = env.now.mono;
+        let outage = self
+            .failures
+            .filter(|(last, _)| now.since(*last) < OUTAGE_GAP);
+        let mut whole_at = outage.map_or(now + WHOLE_MAP_AFTER, |(_, at)| at);
+        if now >= whole_at {
+            (self.map_base, whole_at) = (None, now + WHOLE_MAP_INTERVAL);
+        }
+        self.failures = Some((now, whole_at));
+        self.update_map(env);
+    }
+
+    /// Fetches the whole region map again.
     pub(super) fn refresh_map(&mut self, env: &mut Env) {
         self.map_base = None;
         self.update_map(env);

@@ -184,16 +184,7 @@ pub(crate) fn suspect(cx: &mut ContentContext<'_>, group: GroupId, node: NodeId)
         led.suspected = true;
         send_frames_soon(cx.files, cx.env);
         // The replicas may have moved.
-        refresh_map(cx);
-    }
-}
-
-/// An unused mount needs no leaders of other regions, and thousands of mounts may notice the same event.
-pub(super) fn refresh_map(cx: &mut ContentContext<'_>) {
-    if cx.files.leaders.dormancy.is_unused(cx.env.now.mono) {
         cx.session.update_map(cx.env);
-    } else {
-        cx.session.refresh_map(cx.env);
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn on_response(
         let is_new =
             leaders::observe_leader(cx, by, LeaderState::new(node, frame.sent, epoch, places));
         if is_new && !cx.regions.knows(by.group, epoch) {
-            leaders::refresh_map(cx);
+            cx.session.update_map(cx.env);
         }
         if renewed.waits {
             assertions.extend(assertion(cx.files, cx.env, by, places));

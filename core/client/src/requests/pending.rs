@@ -196,6 +196,8 @@ pub(super) struct RetryState {
     pub(super) deadline: Option<Instant>,
     pub(super) attempt: u32,
     pub(super) failed: Option<NodeId>,
+    /// How often the supposed leader has failed it.
+    pub(super) detours: usize,
     /// The node that last timed out.
     pub(super) unresponsive: Option<NodeId>,
     pub(super) counted: Option<GroupId>,

@@ -128,10 +128,15 @@ impl Probes {
         self.region(group).rounds = None;
     }
 
+    /// Whether a replica has yet to answer its last probe.
+    pub(super) fn awaits(&self, group: GroupId, node: NodeId) -> bool {
+        let mut probes = self.in_flight.values();
+        probes.any(|probe| (probe.group, probe.node) == (group, node))
+    }
+
     /// Registers a probe, unless that replica has yet to answer the last one.
     pub(super) fn try_send(&mut self, message: MessageId, probe: Probe) -> bool {
-        let mut others = self.in_flight.values();
-        let is_free = !others.any(|other| (other.group, other.node) == (probe.group, probe.node));
+        let is_free = !self.awaits(probe.group, probe.node);
         if is_free {
             self.in_flight.insert(message, probe);
         }

@@ -80,7 +80,7 @@ pub(crate) fn on_undelivered(cx: &mut RequestContext<'_>, message: MessageId) {
     {
         pending.retry.failed = Some(flight.node);
         // All known replicas may have moved.
-        cx.session.refresh_map(cx.env);
+        cx.session.on_routing_failure(cx.env);
         cx.requests.prepare_retry(id);
         cx.requests.back_off(cx.env, id);
     }
@@ -205,7 +205,7 @@ fn on_refusal(
         }
         Refusal::NoRegion => {
             pending.retry.failed = Some(flight.node);
-            cx.session.refresh_map(cx.env);
+            cx.session.on_routing_failure(cx.env);
         }
         Refusal::Renewal => cx.session.renew_soon(cx.env),
         Refusal::Busy if latest => pending.retry.busy = Some(now),
@@ -286,7 +286,7 @@ fn follow_redirect(cx: &mut RequestContext<'_>, id: RequestId, latest: bool) {
         pending.retry.attempt += 1;
         return cx.requests.ready.push_back(id);
     }
-    cx.session.refresh_map(cx.env);
+    cx.session.on_routing_failure(cx.env);
     if latest {
         cx.requests.back_off(cx.env, id);
     }

@@ -126,11 +126,11 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         return;
     };
     let line = cx.regions.find(pending.space, pending.place).cloned();
-    let node = line
-        .as_ref()
-        .and_then(|line| RegionMap::node_for(line, pending.retry.failed));
+    let (failed, detours) = (pending.retry.failed, &mut pending.retry.detours);
+    let next = |line| RegionMap::next_node(line, failed, detours);
+    let node = line.as_ref().and_then(next);
     let (Some(line), Some(mut node)) = (line, node) else {
-        cx.session.refresh_map(cx.env);
+        cx.session.on_routing_failure(cx.env);
         return cx.requests.back_off(cx.env, id);
     };
     if pending.may_be_coming(&cx.requests.flights, node, now) {
@@ -277,7 +277,7 @@ pub(crate) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
         pending.retry.failed = node.map(|flight| flight.node);
         pending.retry.unresponsive = pending.retry.failed;
         pending.retry.attempt += 1;
-        cx.session.refresh_map(cx.env);
+        cx.session.on_routing_failure(cx.env);
         cx.requests.prepare_retry(id);
     }
     cx.requests.ready.push_back(id);

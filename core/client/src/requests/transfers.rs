@@ -133,7 +133,7 @@ pub(crate) fn drive_probes(cx: &mut RequestContext<'_>, group: GroupId) {
     };
     if cx.requests.probes.unconfirmed_for(now, group) >= cx.env.links.longest_timeout(PAUSE_MAX) {
         // The replicas may have moved.
-        cx.session.refresh_map(cx.env);
+        cx.session.on_routing_failure(cx.env);
     }
     send_probes(cx, &line);
 }
@@ -183,6 +183,15 @@ fn set_read_positions(requests: &mut Requests, probe: Probe, confirmed: LogPosit
     }
 }
 
+/// Whether a node has answered neither an overdue request nor the probe that followed it.
+fn is_silent(cx: &RequestContext<'_>, group: GroupId, node: NodeId) -> bool {
+    let timeout = cx.env.links.timeout(node, CLIENT_RETRY);
+    cx.requests.probes.awaits(group, node)
+        && cx.requests.flights.values().any(|it| {
+            (it.group, it.node) == (group, node) && cx.env.now.mono.since(it.sent) >= timeout
+        })
+}
+
 /// Handles the outcome of a message if it was a probe, and returns whether it was.
 pub(super) fn probe_ended(
     cx: &mut RequestContext<'_>,
@@ -202,6 +211,10 @@ pub(super) fn probe_ended(
         .requests
         .learn_leader(cx.env.now.mono, (group, node), answer)
     {
+        let old = cx.regions.leader(group).filter(|old| *old != leader);
+        if let Some(old) = old.filter(|old| is_silent(cx, group, *old)) {
+            cx.regions.avoid_node(old);
+        }
         cx.regions.served_by(group, leader);
         let held = cx
             .requests

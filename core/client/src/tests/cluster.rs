@@ -61,6 +61,8 @@ pub(super) struct Cluster {
     pub lines: Vec<RegionLine>,
     pub map_for_clients: Vec<RegionLine>,
     pub map_version: u64,
+    /// The number of requests for the whole map.
+    pub whole_maps: u64,
     pub executed: u64,
     /// The number of metadata queries.
     pub queries: u64,
@@ -213,10 +215,15 @@ impl Cluster {
                 self.closed.push(session);
                 MasterReply::Closed
             }
-            MasterRequest::Map => MasterReply::Map {
-                version: self.map_version,
-                lines: self.map_for_clients.clone(),
-            },
+            MasterRequest::Map => {
+                self.whole_maps += 1;
+                let (version, lines) = (self.map_version, self.map_for_clients.clone());
+                MasterReply::Map { version, lines }
+            }
+            MasterRequest::MapSince { version } => {
+                let lines = Vec::new();
+                MasterReply::Map { version, lines }
+            }
             _ => MasterReply::Stats(FsStats::default()),
         }
     }

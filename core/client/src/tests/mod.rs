@@ -26,6 +26,7 @@ mod outages;
 mod own_writes;
 mod pages;
 mod reclaim;
+mod region_map;
 mod slow_links;
 mod times;
 mod troubles;
