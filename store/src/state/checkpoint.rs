@@ -39,6 +39,14 @@ pub struct CheckpointPlan<D: Dir> {
     _turn: Turn,
 }
 
+/// The records that a generation sets.
+fn changed_groups(tables: &Tables) -> Result<Vec<(GroupId, GroupRecord)>, StoreError> {
+    let rows = Groups::layer(tables).newest();
+    let set = rows.filter_map(|(key, value)| Some((key, value.as_ref()?)));
+    set.map(|(key, value)| Ok((GroupRecord::group(key)?, GroupRecord::decode(key, value)?)))
+        .collect()
+}
+
 /// A completed checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
@@ -55,7 +63,7 @@ impl<D: Dir> Drop for CheckpointPlan<D> {
 }
 
 impl<D: Dir> CheckpointPlan<D> {
-    pub(super) fn prepare(inner: Arc<Inner<D>>) -> Result<Self, StoreError> {
+    pub(super) fn prepare(inner: Arc<Inner<D>>, omits_unchanged: bool) -> Result<Self, StoreError> {
         inner.poison.check()?;
         let turn = inner.checkpointing.take();
         // Between two batches, so that only whole commits are frozen and no allocation is half done.
@@ -80,7 +88,11 @@ impl<D: Dir> CheckpointPlan<D> {
             own: None,
             layer_set: &layer_set,
         };
-        plan.groups = layers.groups()?.into_iter().compact_collect();
+        let groups = match omits_unchanged {
+            true => changed_groups(&layer_set.active.read())?,
+            false => layers.groups()?,
+        };
+        plan.groups = groups.into_iter().compact_collect();
         Ok(plan)
     }
 

@@ -256,7 +256,16 @@ impl<D: Dir> StateDb<D> {
     /// # Errors
     /// `Poisoned`, `CorruptRecord`, I/O errors.
     pub fn prepare_checkpoint(&self) -> Result<CheckpointPlan<D>, StoreError> {
-        CheckpointPlan::prepare(Arc::clone(&self.inner))
+        CheckpointPlan::prepare(Arc::clone(&self.inner), false)
+    }
+
+    /// As [`Self::prepare_checkpoint`], but the plan and its result list only the groups whose records have changed since
+    /// the last checkpoint.
+    ///
+    /// # Errors
+    /// `Poisoned`, `CorruptRecord`.
+    pub fn prepare_incremental_checkpoint(&self) -> Result<CheckpointPlan<D>, StoreError> {
+        CheckpointPlan::prepare(Arc::clone(&self.inner), true)
     }
 
     /// The approximate bytes of state committed since the last checkpoint began.

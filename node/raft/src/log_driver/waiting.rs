@@ -37,10 +37,18 @@ impl<R: Runtime> SharedLog<R> {
     /// # Errors
     /// As [`Self::barrier`].
     pub async fn synced_through(&self) -> Result<BTreeMap<GroupId, u64>, LogError> {
+        self.synced_through_in(None).await
+    }
+
+    /// As [`Self::synced_through`], for some groups or all.
+    pub(crate) async fn synced_through_in(
+        &self,
+        groups: Option<&[GroupId]>,
+    ) -> Result<BTreeMap<GroupId, u64>, LogError> {
         let (last, completion) = {
             // Under one lock, so that the barrier covers exactly these indexes.
             let mut log_state = self.log_state();
-            (log_state.last_indexes(), log_state.barrier()?)
+            (log_state.last_indexes(groups), log_state.barrier()?)
         };
         self.inner.work.notify();
         self.inner.bulk_work.notify();
@@ -175,7 +183,7 @@ impl<R: Runtime> LogState<R> {
     }
 
     /// The last index of each group that [`Self::barrier`] waits for.
-    fn last_indexes(&self) -> BTreeMap<GroupId, u64> {
+    fn last_indexes(&self, groups: Option<&[GroupId]>) -> BTreeMap<GroupId, u64> {
         let last = |group: GroupId| {
             let state = self.index.group(group)?;
             let entries = state.entries.map(|entries| entries.last);
@@ -187,7 +195,8 @@ impl<R: Runtime> LogState<R> {
             let purged = state.purged.map(|(index, _)| index);
             Some((group, staged.or(entries).or(purged)?))
         };
-        self.index.group_ids().filter_map(last).compact_collect()
+        let groups = groups.map_or_else(|| self.index.group_ids().collect(), <[_]>::to_vec);
+        groups.into_iter().filter_map(last).compact_collect()
     }
 
     /// Fails the waiting barriers with `Full`, because one may belong to the checkpoint that frees space.

@@ -3,6 +3,7 @@
 //! The log is synced before the state (P10, rules 2 and 4), while entries continue to be applied. [`super::schedule`] decides
 //! when a checkpoint is due.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -110,7 +111,7 @@ impl<R: Runtime> SharedState<R> {
         let (plan, by_snapshot) = {
             let _turn = self.inner.turn.lock().await;
             self.save_timeline().inspect_err(|_| self.mark_changed())?;
-            let plan = self.inner.db.prepare_checkpoint();
+            let plan = self.inner.db.prepare_incremental_checkpoint();
             let plan = plan.inspect_err(|_| self.mark_changed())?;
             (plan, self.inner.by_snapshot.lock().clone())
         };
@@ -120,6 +121,11 @@ impl<R: Runtime> SharedState<R> {
         // it.
         let (made, durable) = made.inspect_err(|_| self.mark_changed())?;
         self.settle(durable).await?;
+        let durable = self.inner.durable.lock();
+        let applied = durable.iter().map(|(id, it)| (*id, it.applied_index()));
+        let mut all = BTreeMap::from_iter(applied);
+        all.extend(made.applied);
+        let made = Checkpoint { applied: all };
         Ok(Some(made))
     }
 
@@ -153,7 +159,8 @@ impl<R: Runtime> SharedState<R> {
         for (group, record) in plan.groups() {
             durable.insert(*group, ReplicaRecord::decode(record)?);
         }
-        let mut synced = log.synced_through().await?;
+        let changed = Vec::from_iter(durable.keys().copied());
+        let mut synced = log.synced_through_in(Some(&changed)).await?;
         for (group, index) in by_snapshot {
             let synced = synced.entry(group).or_default();
             *synced = (*synced).max(index);
@@ -170,18 +177,19 @@ impl<R: Runtime> SharedState<R> {
         Ok((made, durable))
     }
 
-    /// Publishes each replica's durable record, except for replicas that were removed or replaced meanwhile.
-    async fn settle(
-        &self,
-        mut durable: SortedMap<GroupId, ReplicaRecord>,
-    ) -> Result<(), StoreError> {
+    /// Publishes the records that have become durable, except for replicas that were removed or replaced meanwhile.
+    async fn settle(&self, changed: SortedMap<GroupId, ReplicaRecord>) -> Result<(), StoreError> {
         let _turn = self.inner.turn.lock().await;
-        let now: SortedMap<_, _> = self.records()?.into_iter().collect();
-        durable.retain(|group, record| {
-            let now = now.get(group);
-            now.is_some_and(|now| now.replica == record.replica)
-        });
-        *self.inner.durable.lock() = durable;
+        for (group, record) in changed {
+            let is_current = self
+                .record(group)?
+                .is_some_and(|it| it.replica == record.replica);
+            let mut durable = self.inner.durable.lock();
+            match is_current {
+                true => durable.insert(group, record),
+                false => durable.remove(&group),
+            };
+        }
         Ok(())
     }
 }
