@@ -17,11 +17,16 @@ use super::{ALIVE_WITHIN, NAMED_MAX};
 
 /// Well above the delay of batching plus the interval of heartbeats.
 const LAG_MAX: Duration = Duration::from_secs(5);
+/// A large cluster's passes can be further apart than [`LAG_MAX`]. A voter that has reached its target between two of them
+/// is blamed for this much of the gap, and forgiven up to [`LAG_MAX`] of the rest.
+const BLAMED_GAP: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 struct Target {
     index: u64,
     since: Instant,
+    /// The last pass that did not find it reached.
+    open_at: Instant,
     /// The previous target was reached late.
     is_late: bool,
     /// There was a previous target.
@@ -29,8 +34,13 @@ struct Target {
 }
 
 impl Target {
-    fn is_missed(&self, now: Instant) -> bool {
-        now.since(self.since) > LAG_MAX
+    fn is_missed(&self, now: Instant, held: &ReplicaSurvey<'_>) -> bool {
+        let is_reached = held.member.is_some_and(|it| it.matched >= self.index);
+        let forgiven = match is_reached {
+            true => now.since(self.open_at + BLAMED_GAP).min(LAG_MAX),
+            false => Duration::ZERO,
+        };
+        now.since(self.since) > LAG_MAX + forgiven
     }
 }
 
@@ -47,22 +57,25 @@ impl Lag {
         for info in &survey.groups {
             for held in &info.replicas {
                 let old = self.0.get(&held.replica).copied();
+                let open_at = survey.now;
+                let kept = old.map(|old| Target { open_at, ..old });
                 let target = match info.leader.zip(held.member) {
-                    None => old,
+                    None => kept,
                     Some((leader, member))
                         if !(held.votes() || info.goal.is_everywhere)
                             || member.matched >= leader.report.last_log =>
                     {
                         None
                     }
-                    Some((_, member)) if old.is_some_and(|it| member.matched < it.index) => old,
+                    Some((_, member)) if old.is_some_and(|it| member.matched < it.index) => kept,
                     Some((leader, _)) => Some(Target {
                         index: leader.report.last_log,
                         since: survey.now,
+                        open_at,
                         follows_another: old.is_some(),
                         is_late: old.map_or_else(
                             || has_unknown_lag(survey, held),
-                            |it| it.is_missed(survey.now),
+                            |it| it.is_missed(survey.now, held),
                         ),
                     }),
                 };
@@ -80,7 +93,7 @@ impl Lag {
     /// Whether a voter or a copy lacks entries that are several seconds old.
     pub(super) fn is_behind(&self, survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
         let is_late = match self.0.get(&held.replica) {
-            Some(target) => target.is_late || target.is_missed(survey.now),
+            Some(target) => target.is_late || target.is_missed(survey.now, held),
             None => has_unknown_lag(survey, held),
         };
         is_late || held.received_bytes() > 0 && !held.is_caught_up

@@ -99,11 +99,12 @@ impl Controller {
         })
     }
 
-    /// Adopts the decisions of this controller's latest pass, and ignores others. Drain [`Self::poll_output`] afterwards.
-    pub fn finish_pass(&mut self, now: Instant, decisions: Decisions) {
+    /// Adopts the decisions of this controller's latest pass, unless they are outdated, and returns whether it did. Drain
+    /// [`Self::poll_output`] afterwards.
+    pub fn finish_pass(&mut self, now: Instant, decisions: Decisions) -> bool {
         let began = decisions.began;
         if decisions.origin != (self.since, self.passes) || self.is_outdated(began, now) {
-            return;
+            return false;
         }
         let is_idle = decisions.outputs.is_empty();
         if !is_idle || decisions.lacks_replicas {
@@ -114,6 +115,7 @@ impl Controller {
         if self.next_pass == began + IDLE_PASS_INTERVAL && !(is_idle && self.may_rest()) {
             self.next_pass = now + PASS_INTERVAL;
         }
+        true
     }
 
     /// A pass may give up a replica because the nodes of its group have just reported. If it is slow, they must still do so.

@@ -214,7 +214,11 @@ impl<R: Runtime> ControllerDriver<R> {
         self.context.runtime().spawn(async move {
             if let Some(decisions) = driver.compute(|| pass.run()).await {
                 let leader = &driver.leader;
-                leader.with_term(|it, now| it.controller.finish_pass(now.mono, decisions));
+                let is_adopted =
+                    leader.with_term(|it, now| it.controller.finish_pass(now.mono, decisions));
+                if is_adopted == Some(false) {
+                    tracing::warn!("discarded a slow placement pass; repairs wait while the master lacks CPU time");
+                }
             }
             driver.deciding.store(false, Ordering::Release);
         });

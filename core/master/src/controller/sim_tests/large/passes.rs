@@ -2,7 +2,9 @@
 
 use super::scale::filled;
 use super::*;
+use crate::controller::lag;
 use crate::controller::pass::PASS_TIME_MAX;
+use crate::controller::survey::Survey;
 
 /// A settled cluster that is just large enough.
 fn cluster() -> Cluster {
@@ -88,6 +90,35 @@ fn a_slow_pass_is_ignored_if_a_node_fell_silent_meanwhile() {
         cluster.now.mono = cluster.now.mono + IDLE_PASS_INTERVAL;
         cluster.report();
         assert_eq!(cluster.finish(pass).is_empty(), another_fails);
+    }
+}
+
+#[test]
+fn a_voter_lags_only_if_a_pass_finds_it_behind_its_old_target() {
+    for is_stuck in [false, true] {
+        let mut cluster = cluster();
+        for last_log in (10..50).step_by(10) {
+            cluster.now.mono = cluster.now.mono + 2 * IDLE_PASS_INTERVAL;
+            for (vitals, mut report) in cluster.heartbeats() {
+                for held in &mut report.replicas {
+                    let Some(leader) = &mut held.leader else {
+                        continue;
+                    };
+                    leader.last_log = last_log;
+                    for member in &mut leader.members {
+                        member.matched = if is_stuck { 5 } else { last_log - 1 };
+                    }
+                }
+                for input in [Input::Vitals(report.node, vitals), Input::Report(report)] {
+                    (cluster.controller).handle_input(cluster.now, &cluster.state, input);
+                }
+            }
+            let state = Arc::new(cluster.state.clone());
+            let pass = cluster.controller.begin_pass(cluster.now, &state);
+            cluster.finish(pass.expect("it is due"));
+        }
+        let survey = Survey::new(&cluster.controller, cluster.now.mono, &cluster.state, None);
+        assert_eq!(!lag::reasons(&survey).is_empty(), is_stuck);
     }
 }
 
