@@ -25,5 +25,6 @@ mod rng;
 pub mod rollback;
 pub mod route;
 pub mod saturation;
+pub mod sleepers;
 pub mod uplink;
 pub mod write_gate;

@@ -120,6 +120,8 @@ impl Level {
     pub const TYPED_REASONS: Self = Self(10);
     /// A heartbeat carries its optional parts as extensions.
     pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
+    /// Nodes prove the horizons of hibernated replicas without asking about each.
+    pub const WAKE_JOURNALS: Self = Self(10);
     /// Nodes probe each other, and report whether they are slower than their peers.
     pub const FAILURE_DETECTOR: Self = Self(10);
     /// Nodes relay the connections of processes that cannot reach each other.

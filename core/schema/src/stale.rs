@@ -70,6 +70,8 @@ pub enum StaleRequest {
     Query(GroupId, Epoch, StaleQuery),
     /// Asks where the logs of these groups end. Nodes send it too.
     LogEnds(Vec<GroupId>),
+    /// The same, and which groups have woken since the position in the last response on this connection. Level 10.
+    LogEndsAndWakeups(Vec<GroupId>, Option<u64>),
 }
 
 /// A read of one replica.
@@ -100,6 +102,21 @@ pub enum StaleReply {
     Moved,
     /// The response to [`StaleRequest::LogEnds`]: none of these replicas has an entry above that index.
     LogEnds(Vec<(GroupId, ReplicaId, u64)>),
+    /// The response to [`StaleRequest::LogEndsAndWakeups`].
+    LogEndsAndWakeups(LogEndsAndWakeups),
+}
+
+/// The ends of some logs, and which earlier reports on hibernated replicas no longer hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEndsAndWakeups {
+    /// As in [`StaleReply::LogEnds`], for the replicas that run.
+    pub running: Vec<(GroupId, ReplicaId, u64)>,
+    /// The same for hibernated replicas. Each report holds until a response lists its group in `woken`.
+    pub hibernated: Vec<(GroupId, ReplicaId, u64)>,
+    /// The groups that have woken since the requested position. `None` stands for all.
+    pub woken: Option<Vec<GroupId>>,
+    /// The position for the next request.
+    pub position: u64,
 }
 
 /// What a node can serve.

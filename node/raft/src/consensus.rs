@@ -17,7 +17,8 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::ids::ReplicaId;
+use polyfs_replication::sleepers::WakeJournal;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::planted;
 
 use super::config::{config, config_to_resume};
@@ -36,7 +37,9 @@ type Failure<R> = Fatal<TypeConfig<R>>;
 
 /// The inputs for creating an instance.
 pub(super) struct Parts<R: Runtime> {
+    pub(super) group: GroupId,
     pub(super) id: ReplicaId,
+    pub(super) journal: Arc<Mutex<WakeJournal>>,
     pub(super) log: GroupLog<R>,
     pub(super) state: GroupState<R>,
     pub(super) networks: Box<dyn Fn() -> Networks<R> + Send + Sync>,
@@ -142,6 +145,17 @@ impl<R: Runtime> Consensus<R> {
         self.current.lock().hibernated.is_some()
     }
 
+    pub(super) fn is_asleep(&self) -> bool {
+        self.turn.try_lock().is_some_and(|_turn| self.is_shelved())
+    }
+
+    /// Withdraws what the node has reported of a hibernated replica.
+    pub(super) fn record_wakeup(&self) {
+        if self.is_shelved() {
+            self.parts.journal.lock().record(self.parts.group);
+        }
+    }
+
     /// Whether a leader sends heartbeats, in this instance and the next.
     pub(super) fn beat(&self, beats: bool) {
         self.beats.store(beats, Ordering::Release);
@@ -179,6 +193,7 @@ impl<R: Runtime> Consensus<R> {
         if !self.is_shelved() {
             return;
         }
+        self.record_wakeup();
         let led = self.metrics().borrow_watched().state.is_leader();
         let made = Box::pin(self.parts.recreate(led)).await;
         let mut current = self.current.lock();
@@ -213,6 +228,7 @@ impl<R: Runtime> Consensus<R> {
     pub(super) async fn close(&self) {
         *self.open.lock() = None;
         let _turn = self.turn.lock().await;
+        self.record_wakeup();
         self.current.lock().hibernated = None;
         self.shut_down(&self.raft()).await;
     }

@@ -21,6 +21,7 @@ use polyfs_replication::quiescence::{
     Activity, MemberProgress, PACED_HIBERNATE_AFTER, PARK_AFTER, Quiescence, ReplicaStatus,
     may_quiesce_without,
 };
+use polyfs_replication::sleepers::WakeJournal;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
@@ -37,7 +38,11 @@ pub type CoalescedHeartbeat = BTreeMap<GroupId, LogId>;
 
 /// The quiescent replicas of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>, Arc<Wakeups>);
+pub struct QuiescentGroups(
+    Arc<Mutex<Quiescence<LogId>>>,
+    Arc<Wakeups>,
+    Arc<Mutex<WakeJournal>>,
+);
 
 impl QuiescentGroups {
     /// Whether enough replicas are awake for their timers to matter.
@@ -58,6 +63,16 @@ impl QuiescentGroups {
     #[must_use]
     pub fn awake(&self) -> BTreeSet<GroupId> {
         self.0.lock().awake().clone()
+    }
+
+    /// The groups whose replicas may no longer be [asleep](Replica::is_asleep). See [`WakeJournal::since`].
+    #[must_use]
+    pub fn woken_since(&self, position: Option<u64>) -> (u64, Option<Vec<GroupId>>) {
+        self.2.lock().since(position)
+    }
+
+    pub(super) fn journal(&self) -> Arc<Mutex<WakeJournal>> {
+        Arc::clone(&self.2)
     }
 
     /// Forgets a closed replica that is being deleted.
@@ -601,6 +616,13 @@ impl<R: Runtime> Replica<R> {
     #[must_use]
     pub fn is_shelved(&self) -> bool {
         self.consensus.is_shelved()
+    }
+
+    /// Whether it is hibernated and not being resumed. What is read of its log and its Raft state afterwards holds until
+    /// [`QuiescentGroups::woken_since`] lists its group.
+    #[must_use]
+    pub fn is_asleep(&self) -> bool {
+        self.consensus.is_asleep()
     }
 
     /// Its Raft instance, which is recreated if it was hibernated.

@@ -57,6 +57,9 @@ struct Known {
     last: Option<Weighed>,
     space: Option<Arc<RegionSpace>>,
     is_busy: bool,
+    /// The numbers of the latest measurement that has begun, and of the one in `last`. A split begins its own.
+    begun: u64,
+    finished: u64,
 }
 
 impl SizeTracker {
@@ -95,6 +98,14 @@ impl<R: Runtime> GroupState<R> {
         self.scale.known.lock().last
     }
 
+    /// Whether the latest measurement covers every applied entry.
+    pub fn is_measured(&self) -> bool {
+        let known = self.scale.known.lock();
+        known.last.is_some()
+            && known.finished == known.begun
+            && self.scale.changed.load(Ordering::Relaxed) == 0
+    }
+
     /// The owners of the region's bytes at the latest measurement.
     pub fn space(&self) -> Option<Arc<RegionSpace>> {
         self.scale.known.lock().space.clone()
@@ -102,6 +113,11 @@ impl<R: Runtime> GroupState<R> {
 
     /// Measures the bytes of each place. `None` if a read fails, or the state is replaced meanwhile.
     pub async fn weigh(&self) -> Option<PlaceLoads> {
+        let number = {
+            let mut known = self.scale.known.lock();
+            known.begun += 1;
+            known.begun
+        };
         // The view is taken last: an entry that it lacks must cause another measurement.
         self.scale.changed.store(0, Ordering::Relaxed);
         let (group, holding, region) = (self.group, self.holding(), self.descriptor());
@@ -131,6 +147,7 @@ impl<R: Runtime> GroupState<R> {
         if known.space.as_ref().map(|it| it.index) <= space.as_ref().map(|it| it.index) {
             known.space = space.map(Arc::new);
         }
+        known.finished = number;
         known.last = Some(Weighed {
             bytes: shares.total(),
             is_divisible: shares.is_divisible(),

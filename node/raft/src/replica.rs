@@ -209,7 +209,9 @@ impl<R: Runtime> Replica<R> {
             move || Networks::new(&context, &state, &guard, id, &hold, &delay, &contact, &acks)
         };
         let parts = Parts {
+            group,
             id,
+            journal: context.lull.journal(),
             log,
             state: state.clone(),
             networks: Box::new(networks),
@@ -379,6 +381,7 @@ impl<R: Runtime> Replica<R> {
     /// unanimous election, until it has caught up with a leader, is elected, or [`Self::let_go`] is called.
     pub fn hold_back(&self) {
         self.hold.begin();
+        self.consensus.record_wakeup();
     }
 
     /// Ends what [`Self::hold_back`] began.
@@ -389,6 +392,7 @@ impl<R: Runtime> Replica<R> {
     /// Stops it from responding and campaigning.
     pub fn fall_silent(&self) {
         self.broken.store(true, Ordering::Release);
+        self.consensus.record_wakeup();
         self.raft().runtime_config().elect(false);
     }
 

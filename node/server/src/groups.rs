@@ -1,6 +1,5 @@
 //! The table of the groups on this node, and the dispatch of requests to them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,10 +142,10 @@ impl<R: Runtime> Groups<R> {
         scan_interval(self.lock().len())
     }
 
-    /// As [`Self::all`], without touching the memory of the `skipped` groups.
-    pub(crate) fn all_except(&self, skipped: &BTreeSet<GroupId>) -> Vec<Group<R>> {
+    /// As [`Self::all`], without touching the memory of the `skipped` groups, which are in order.
+    pub(crate) fn all_except(&self, skipped: impl Iterator<Item = GroupId>) -> Vec<Group<R>> {
         let table = self.lock();
-        let mut skipped = skipped.iter().copied().peekable();
+        let mut skipped = skipped.peekable();
         let wanted = table.iter().filter(|(id, _)| {
             while skipped.next_if(|it| *it < **id).is_some() {}
             skipped.peek() != Some(*id)
@@ -283,18 +282,20 @@ impl<R: Runtime> Groups<R> {
     /// the replicas missing from this leader's report. A quiescent leader sends nothing, so its connections count
     /// instead.
     pub(crate) fn is_partitioned(&self, leader: &Replica<R>) -> bool {
-        if leader.hears_majority() || planted!("cut_off_leader_reports") {
-            return false;
-        }
+        !leader.hears_majority()
+            && !planted!("cut_off_leader_reports")
+            && self.reached_quorum(leader).is_none()
+    }
+
+    /// The reachable nodes of the other voters, if they form a quorum with this replica.
+    pub(crate) fn reached_quorum(&self, leader: &Replica<R>) -> Option<Vec<NodeId>> {
         let members = Arc::clone(&leader.metrics().borrow_watched().membership_config);
-        let links = self.context.links();
-        let is_reached = |voter: &u64| {
-            let node = || links.node_of(leader.group(), ReplicaId(*voter));
-            *voter == leader.id().0 || node().is_some_and(|node| links.reaches(node))
-        };
-        let voters: Vec<u64> = members.voter_ids().collect();
-        let half = voters.len() / 2;
-        voters.into_iter().filter(is_reached).nth(half).is_none()
+        let (links, own) = (self.context.links(), leader.id().0);
+        let others = members.voter_ids().filter(|voter| *voter != own);
+        let nodes = others.filter_map(|voter| links.node_of(leader.group(), ReplicaId(voter)));
+        let reached = Vec::from_iter(nodes.filter(|node| links.reaches(*node)));
+        let votes = reached.len() + usize::from(members.voter_ids().any(|voter| voter == own));
+        (votes > members.voter_ids().count() / 2).then_some(reached)
     }
 
     /// P1: whether this node is the master as the only voter, while a member has connected whose ID it never assigned.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
 use polyfs_collections::CompactCollect as _;
-use polyfs_master::controller::{LeaderReport, NodeReport, ReplicaReport, SpaceShortage, Weight};
+use polyfs_master::controller::{NodeReport, SpaceShortage};
 use polyfs_master::heartbeat_deltas::DeltaEncoder;
 use polyfs_master::peers;
 use polyfs_master::status::Vitals;
@@ -21,14 +21,14 @@ use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES, RAFT_HEARTBEAT};
-use polyfs_schema::time::Instant;
 
 use crate::context::Context;
 use crate::group::Group;
-use crate::groups::{Groups, leader_report};
+use crate::groups::Groups;
 use crate::level;
 use crate::master_client::{MasterClient, REDIRECTS_MAX};
 use crate::peers::PeerStore;
+use crate::replica_reports::ReplicaReports;
 use crate::replicas::marks::ReplicaMarks;
 
 /// The interval between heartbeats.
@@ -45,7 +45,7 @@ pub(crate) struct Heartbeats<R: Runtime> {
     groups: Arc<Groups<R>>,
     peers: Arc<PeerStore<R>>,
     master_client: Arc<MasterClient<R>>,
-    marks: Arc<ReplicaMarks<R>>,
+    reports: ReplicaReports<R>,
 }
 
 impl<R: Runtime> Heartbeats<R> {
@@ -61,24 +61,28 @@ impl<R: Runtime> Heartbeats<R> {
             groups: Arc::clone(groups),
             peers: Arc::clone(peers),
             master_client: Arc::clone(master_client),
-            marks: Arc::clone(marks),
+            reports: ReplicaReports::new(context, groups, marks),
         })
     }
 
     /// The node's current heartbeat.
-    pub(crate) fn heartbeat(&self) -> Heartbeat {
-        let groups = self.groups.all();
-        let now = self.context.runtime().now().mono;
-        let replicas = groups.iter().map(|group| self.report_of(group, now));
-        let led = groups.iter().map(Group::replica);
-        let led = led.filter(|replica| replica.is_leader());
-        let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
+    pub(crate) fn heartbeat(&self) -> (Heartbeat, HeartbeatExtras) {
+        let reports = self.reports.all();
+        let mut extras = self.extras();
+        extras.terms = Some(
+            reports
+                .iter()
+                .map(|it| (it.report.replica, it.term))
+                .collect(),
+        );
+        let inodes = reports.iter().filter_map(|it| it.inodes).sum();
+        let replicas = reports.into_iter().map(|it| it.report);
         let room = self.context.room();
         // Free space in the data files does not count while the node refuses writes.
         let free = if self.context.is_full() { 0 } else { room.free };
         // A full node without data would otherwise have no capacity, which the master takes for unknown.
         let total = room.total.max(PAGE_BYTES as u64);
-        Heartbeat {
+        let heartbeat = Heartbeat {
             report: NodeReport {
                 node: self.context.identity().node,
                 replicas: replicas.compact_collect(),
@@ -96,14 +100,13 @@ impl<R: Runtime> Heartbeats<R> {
                 levels: self.context.links().gate().known(),
             },
             knows: self.master_client.contact().version(),
-        }
+        };
+        (heartbeat, extras)
     }
 
     fn extras(&self) -> HeartbeatExtras {
-        let term = |group: &Group<R>| (group.replica().id(), group.replica().term());
         let uplink = self.context.links().uplink_rate();
         let mut extras = HeartbeatExtras::default();
-        extras.terms = Some(self.groups.all().iter().map(term).collect());
         extras.slow_uplink = uplink.filter(|rate| *rate < FAST_RATE);
         extras.shortage = self.shortage();
         extras.condition = Some(self.context.detector().with(|it, _| it.condition()));
@@ -126,33 +129,6 @@ impl<R: Runtime> Heartbeats<R> {
             blocked,
             limit_bytes: self.context.state().data_limit_bytes(),
         })
-    }
-
-    fn report_of(&self, group: &Group<R>, now: Instant) -> ReplicaReport {
-        let (replica, state) = (group.replica(), group.replica().state());
-        let load = group.load().rate(now);
-        let weight = || {
-            let (epoch, weighed) = (state.descriptor()?.epoch, state.weighed()?);
-            Some(Weight {
-                epoch,
-                bytes: weighed.bytes,
-                is_divisible: weighed.is_divisible,
-                load,
-            })
-        };
-        let leader = leader_report(replica).filter(|_| !self.groups.is_partitioned(replica));
-        let leader = leader.map(|report| LeaderReport {
-            weight: weight(),
-            ..report
-        });
-        ReplicaReport {
-            group: replica.group(),
-            replica: replica.id(),
-            suspect: self.marks.is_suspect(replica.group(), replica.id()),
-            leader,
-            split: state.last_split(),
-            received_bytes: replica.received_bytes(),
-        }
     }
 
     /// Handles another node's heartbeat, or redirects it to the master. `None` refuses a delta.
@@ -235,21 +211,22 @@ impl<R: Runtime> Heartbeats<R> {
         let me = self.context.identity().node;
         let mut target = self.master_client.master_node();
         // Each attempt reports on every group.
-        let attempts = if self.groups.scan_interval().is_zero() {
+        let mut attempts = if self.groups.scan_interval().is_zero() {
             REDIRECTS_MAX
         } else {
             2
         };
-        for _ in 0..attempts {
+        while attempts > 0 {
+            attempts -= 1;
             let Some(node) = target.or_else(|| self.master_client.guess_master()) else {
                 return;
             };
-            let (mut heartbeat, told) = (self.heartbeat(), self.context.runtime().now().mono);
+            let (mut heartbeat, mut extras) = self.heartbeat();
+            let told = self.context.runtime().now().mono;
             let level = self.context.links().gate().level().unwrap_or(Level::FIRST);
             let heard = if node == me {
-                self.receive(heartbeat, self.extras().limited_to(level))
+                self.receive(heartbeat, extras.limited_to(level))
             } else {
-                let mut extras = self.extras();
                 deltas.encode(node, level, &mut heartbeat, &mut extras);
                 let is_delta = extras.is_delta;
                 let call = extras.into_call(heartbeat, level);
@@ -263,6 +240,7 @@ impl<R: Runtime> Heartbeats<R> {
                     }
                     // The next attempt is complete.
                     Select2::First(Some(Reply::Refused(_))) if is_delta => {
+                        attempts += 1;
                         target = Some(node);
                         continue;
                     }

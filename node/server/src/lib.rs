@@ -26,6 +26,7 @@ pub mod offline;
 mod parts;
 mod peers;
 mod quotas;
+mod replica_reports;
 mod replicas;
 pub mod rollback;
 pub mod router;

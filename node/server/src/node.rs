@@ -422,7 +422,7 @@ impl<R: Runtime> Node<R> {
     /// The node's current heartbeat.
     #[must_use]
     pub fn heartbeat(&self) -> Heartbeat {
-        self.parts.heartbeats.heartbeat()
+        self.parts.heartbeats.heartbeat().0
     }
 
     /// P1: whether this node is the master as the only voter, while a member has connected whose ID it never assigned.

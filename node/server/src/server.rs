@@ -160,14 +160,13 @@ impl<R: Runtime> Server<R> {
     /// Serves [`Call::Stale`].
     fn read_stale(&self, to: &Arc<Conn>, id: u64, request: StaleRequest) {
         let (parts, to) = (Arc::clone(&self.node.parts), Arc::clone(to));
-        let needs_disk = !matches!(request, StaleRequest::LogEnds(_));
+        let needs_disk = !matches!(
+            request,
+            StaleRequest::LogEnds(_) | StaleRequest::LogEndsAndWakeups(..)
+        );
         let respond = move || {
-            let (reply, bytes) = crate::stale::respond(
-                parts.context.state(),
-                &parts.groups,
-                &parts.horizons,
-                &request,
-            );
+            let (reply, bytes) =
+                crate::stale::respond(&parts.context, &parts.groups, &parts.horizons, &request);
             to.reply(id, Reply::Stale(Box::new(reply)), bytes);
         };
         if needs_disk {

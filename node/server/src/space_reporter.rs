@@ -34,7 +34,8 @@ pub(crate) async fn run<R: Runtime>(
     let (mut due, mut master, mut has_more) = (Instant::default(), None, false);
     while !context.is_stopped() {
         if !std::mem::take(&mut has_more) {
-            context.runtime().rest(CHECK_INTERVAL).await;
+            let interval = CHECK_INTERVAL + groups.scan_interval() * 4;
+            context.runtime().rest(interval).await;
         }
         if context.links().gate().level() < Some(Level::USED_SPACE) {
             continue;

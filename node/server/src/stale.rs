@@ -10,19 +10,22 @@ use polyfs_region::offline::last_entry_time;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::stale::{
-    AppliedPosition, NodeSurvey, StaleQuery, StaleReply, StaleRequest, SurveyedReplica,
+    AppliedPosition, LogEndsAndWakeups, NodeSurvey, StaleQuery, StaleReply, StaleRequest,
+    SurveyedReplica,
 };
 
+use crate::context::Context;
 use crate::groups::Groups;
 use crate::replicas::horizons::HorizonTracker;
 
 /// The reply and its payload. It may wait for the disk, except for the ends of logs.
 pub(crate) fn respond<R: Runtime>(
-    shared: &SharedState<R>,
+    context: &Context<R>,
     groups: &Groups<R>,
     horizons: &HorizonTracker<R>,
     request: &StaleRequest,
 ) -> (StaleReply, Bytes) {
+    let shared = context.state();
     let (group, epoch, query) = match request {
         StaleRequest::Query(group, epoch, query) => (*group, *epoch, query),
         StaleRequest::LogEnds(wanted) => {
@@ -31,6 +34,10 @@ pub(crate) fn respond<R: Runtime>(
                 Some((*id, group.replica().id(), group.replica().log_end()?))
             });
             return (StaleReply::LogEnds(ends.collect()), Bytes::new());
+        }
+        StaleRequest::LogEndsAndWakeups(wanted, position) => {
+            let reply = log_ends_and_wakeups(context, groups, wanted, *position);
+            return (StaleReply::LogEndsAndWakeups(reply), Bytes::new());
         }
         StaleRequest::Survey(volume) => {
             return (
@@ -58,6 +65,30 @@ pub(crate) fn respond<R: Runtime>(
         })
     });
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
+}
+
+fn log_ends_and_wakeups<R: Runtime>(
+    context: &Context<R>,
+    groups: &Groups<R>,
+    wanted: &[GroupId],
+    position: Option<u64>,
+) -> LogEndsAndWakeups {
+    // In this order, a replica that wakes meanwhile is in the next response.
+    let mut reply = LogEndsAndWakeups::default();
+    (reply.position, reply.woken) = context.replica_context().lull.woken_since(position);
+    for group in wanted.iter().filter_map(|id| groups.group(*id)) {
+        let replica = group.replica();
+        let ends = match replica.is_asleep() {
+            true => &mut reply.hibernated,
+            false => &mut reply.running,
+        };
+        ends.extend(
+            replica
+                .log_end()
+                .map(|end| (replica.group(), replica.id(), end)),
+        );
+    }
+    reply
 }
 
 /// `None` unless a remnant has this alias, also after the read.

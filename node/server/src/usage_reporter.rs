@@ -74,7 +74,7 @@ impl<R: Runtime> UsageReporter<R> {
             }
             let led = self
                 .groups
-                .all_except(&data_regions)
+                .all_except(data_regions.iter().copied())
                 .iter()
                 .filter_map(|group| measure(group.replica(), &mut data_regions))
                 .compact_collect();

@@ -41,7 +41,7 @@ async fn many_at_rest() -> (Cluster, Mount, Ino) {
     at_rest_with(FILES).await
 }
 
-async fn at_rest_with(files: usize) -> (Cluster, Mount, Ino) {
+pub(super) async fn at_rest_with(files: usize) -> (Cluster, Mount, Ino) {
     let mut cluster = Cluster::bootstrap(70).await;
     cluster.join().await;
     cluster.join().await;

@@ -11,13 +11,18 @@ use polyfs_driver::{StaleVolume, open_stale};
 use polyfs_master::entry::Entry;
 use polyfs_net::find::Finder;
 use polyfs_net::runtime::Runtime as _;
+use polyfs_net::wire;
 use polyfs_schema::attr::{Attr, SetAttr};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::request::Space;
+use polyfs_schema::stale::{StaleReply, StaleRequest};
 use polyfs_schema::vfs::{AllocateMode, Call, OpenFlags, Reply};
 use polyfs_schema::volume::VolumeOptions;
+use polyfs_server::group::Group;
 
+use crate::nodes::hibernation::at_rest_with;
 use crate::nodes::support::cluster::{Cluster, address};
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::{each, once, sample, time};
@@ -306,6 +311,74 @@ fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
             let found = read(&mount, name).await.map(|it| it == *content);
             assert_eq!(found, Ok(true), "{name}");
         }
+    });
+}
+
+/// In the second case node 3 misses a write, which the earlier reports must not cover.
+#[test]
+fn hibernated_replicas_prove_what_they_have_and_no_more() {
+    each(0..2, async |case| {
+        let (mut cluster, writer, _) = at_rest_with(200).await;
+        let mut files = fill(&writer).await;
+        writer.write(writer.root, "missed", &[7; 9000]).await;
+        writer.overwrite("missed", 100, &[0; 100]).await;
+        pause(60).await;
+        let is_asleep = |it: &&Group<_>| it.replica().is_asleep();
+        assert!(cluster.nodes[&3].groups().iter().filter(is_asleep).count() > 8);
+        // The first change gathers the reports, and the others rely on them.
+        for _ in 0..3 {
+            truncate(&writer, "padded", files["padded"].len() as u64 + 1).await;
+            files.get_mut("padded").unwrap().push(0);
+            pause(AT_REST_SECONDS).await;
+        }
+        if case == 1 {
+            for group in cluster.nodes[&3].groups() {
+                let region = group.replica().state().descriptor();
+                if region.is_some_and(|it| it.space == Space::Data) {
+                    group.replica().fall_silent();
+                }
+            }
+            writer.overwrite("missed", 100, &[8; 100]).await;
+            pause(AT_REST_SECONDS).await;
+        }
+        kill_all_but(&mut cluster, &[3]).await;
+        let (mount, _) = mount_stale(&cluster, "default").await;
+        verify(&mount, &files).await;
+        let found = read(&mount, "missed").await.map(|it| it.len());
+        assert_eq!(found, [Ok(9000), Err(FsError::Io)][usize::from(case == 1)]);
+    });
+}
+
+#[test]
+fn a_node_lists_every_hibernated_replica_whose_log_has_grown() {
+    once(async || {
+        let (cluster, writer, dir) = at_rest_with(200).await;
+        let access = Access::inside(cluster.nodes[&1].clone());
+        let ask = async |position| {
+            let groups = Vec::from_iter(cluster.groups());
+            let request = Box::new(StaleRequest::LogEndsAndWakeups(groups, position));
+            let limit = Duration::from_secs(5);
+            let call = access.call(NodeId(2), wire::Call::Stale(request), vec![], limit);
+            match call.await {
+                Some((wire::Reply::Stale(reply), _)) => match *reply {
+                    StaleReply::LogEndsAndWakeups(reply) => reply,
+                    other => panic!("{other:?}"),
+                },
+                _ => panic!("the node responds"),
+            }
+        };
+        let before = ask(None).await;
+        assert!(before.woken.is_none() && before.hibernated.len() > 8);
+        assert_eq!(ask(Some(before.position)).await.woken, Some(vec![]));
+        for number in 0..20 {
+            writer.write(dir, &format!("{number}"), &[1; 9000]).await;
+        }
+        pause(60).await;
+        let after = ask(Some(before.position)).await;
+        let mut grown = before.hibernated;
+        grown.retain(|it| !after.hibernated.contains(it));
+        let woken = after.woken.expect("few have woken");
+        assert!(!grown.is_empty() && grown.iter().all(|it| woken.contains(&it.0)));
     });
 }
 

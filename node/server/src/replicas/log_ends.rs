@@ -1,27 +1,30 @@
 //! After files have changed, asks the voters of this node's data replicas where their logs end (P20).
 //!
-//! That proves the replicas' horizons for stale mounts. It wakes no group, and an idle node sends nothing.
+//! That proves the replicas' horizons for stale mounts. It wakes no group, and an idle node sends nothing. A group that
+//! hibernates on a quorum is asked about only [once](polyfs_replication::sleepers).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_net::conn::Conn;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::replica::Replica;
 use polyfs_replication::log_ends::LogEnds;
+use polyfs_replication::sleepers::Sleepers;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::RAFT_HEARTBEAT;
 use polyfs_schema::request::Space;
-use polyfs_schema::stale::{StaleReply, StaleRequest};
+use polyfs_schema::stale::{LogEndsAndWakeups, StaleReply, StaleRequest};
 
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::scan_interval::scan_interval;
 
-/// A round visits every data replica on each of its voters, so its interval grows with the groups.
+/// A round may visit every data replica on each of its voters, so its interval grows with the groups.
 const TICK_PER_GROUP: Duration = Duration::from_millis(10);
 /// Leaves time to save the proof before a file has been at rest for 10 s.
 const TICK_MAX: Duration = Duration::from_secs(2);
@@ -42,6 +45,15 @@ fn is_round_due(groups: usize, ticks: u64, since_change: Duration) -> bool {
     since_change < BUSY_TIME.max(tick * 3) || u128::from(ticks).is_multiple_of(idle_ticks)
 }
 
+/// The hibernated replicas, and how far each node's journal of wake-ups has been applied to them.
+#[derive(Default)]
+struct Hibernated {
+    sleepers: Sleepers,
+    own_position: Option<u64>,
+    /// A position is valid only on its connection, since the peer may have restarted.
+    positions: SortedMap<NodeId, (Weak<Conn>, u64)>,
+}
+
 /// Raises the horizons in a node's timeline.
 pub(crate) struct LogEndPoller<R: Runtime> {
     context: Arc<Context<R>>,
@@ -50,6 +62,7 @@ pub(crate) struct LogEndPoller<R: Runtime> {
     reports: Mutex<SortedMap<GroupId, LogEnds>>,
     /// The nodes that have yet to respond.
     awaited: Mutex<SortedSet<NodeId>>,
+    hibernated: Mutex<Hibernated>,
 }
 
 impl<R: Runtime> LogEndPoller<R> {
@@ -59,6 +72,7 @@ impl<R: Runtime> LogEndPoller<R> {
             groups: Arc::clone(groups),
             reports: Mutex::default(),
             awaited: Mutex::default(),
+            hibernated: Mutex::default(),
         })
     }
 
@@ -85,7 +99,11 @@ impl<R: Runtime> LogEndPoller<R> {
     fn begin_round(&self, now: Duration, changed: Duration) -> SortedMap<NodeId, Vec<GroupId>> {
         let (mut requests, mut behind) =
             (SortedMap::<NodeId, Vec<GroupId>>::new(), SortedSet::new());
-        for group in self.groups.all() {
+        let mut hibernated = self.hibernated();
+        let sleepers = &mut hibernated.sleepers;
+        self.raise_horizons(sleepers, None, now);
+        let skipped = self.cover(sleepers, changed, &mut requests);
+        for group in self.groups.all_except(skipped.into_iter()) {
             let replica = group.replica();
             let (id, own) = (replica.group(), replica.id());
             let horizon = self.context.state().timeline().horizon((id, own));
@@ -99,11 +117,16 @@ impl<R: Runtime> LogEndPoller<R> {
                 continue;
             }
             behind.insert(id);
+            let is_asleep = replica.is_asleep();
             let Some(end) = replica.log_end() else {
                 continue;
             };
             self.record(replica, own, now, end);
-            for voter in replica.applied_position().voters.concat() {
+            let applied = replica.applied_position();
+            if is_asleep && end == applied.index {
+                sleepers.add((id, own), &applied);
+            }
+            for voter in applied.voters.concat() {
                 if voter != own
                     && let Some(node) = self.context.links().node_of(id, voter)
                 {
@@ -115,20 +138,99 @@ impl<R: Runtime> LogEndPoller<R> {
         requests
     }
 
-    async fn ask(self: Arc<Self>, node: NodeId, groups: Vec<GroupId>, asked: Duration) {
-        let call = Call::Stale(Box::new(StaleRequest::LogEnds(groups)));
-        if let Some(conn) = self.context.links().to(node)
-            && conn.peer_knows(Level::STALE_READS)
-            && let Ok((Reply::Stale(reply), _)) = conn.call(call, vec![]).await
-            && let StaleReply::LogEnds(ends) = *reply
-        {
-            for (group, voter, end) in ends {
-                if let Some(group) = self.groups.group(group) {
-                    self.record(group.replica(), voter, asked, end);
+    /// Locks the hibernated replicas, and drops those that have woken here.
+    fn hibernated(&self) -> MutexGuard<'_, Hibernated> {
+        let mut hibernated = self.hibernated.lock();
+        let lull = &self.context.replica_context().lull;
+        let (position, woken) = lull.woken_since(hibernated.own_position);
+        hibernated.own_position = Some(position);
+        hibernated.sleepers.forget(woken.as_deref());
+        hibernated
+    }
+
+    /// Returns the groups that need no visit, and adds an empty request for each node that proves one of them.
+    fn cover(
+        &self,
+        sleepers: &Sleepers,
+        changed: Duration,
+        requests: &mut SortedMap<NodeId, Vec<GroupId>>,
+    ) -> Vec<GroupId> {
+        let (awaited, timeline) = (self.awaited.lock(), self.context.state().timeline());
+        let mut covered = Vec::new();
+        for (replica, nodes) in sleepers.covered(|node| !awaited.contains(&node)) {
+            covered.push(replica.0);
+            if timeline.horizon(replica) <= Some(changed) {
+                for node in nodes {
+                    requests.entry(*node).or_default();
                 }
             }
         }
+        covered
+    }
+
+    /// Leaves out the replicas that have a proof, so that an idle node saves no timeline.
+    fn raise_horizons(&self, sleepers: &Sleepers, node: Option<NodeId>, now: Duration) {
+        let mut timeline = self.context.state().timeline();
+        for (replica, horizon) in sleepers.horizons(node, now) {
+            if timeline.horizon(replica) <= Some(timeline.last_event()) {
+                timeline.raise_horizon(replica, horizon);
+            }
+        }
+    }
+
+    async fn ask(self: Arc<Self>, node: NodeId, groups: Vec<GroupId>, asked: Duration) {
+        // A failure withdraws the node's reports, so that the other voters are asked.
+        let (conn, reply) = self.call(node, groups).await.unwrap_or_default();
+        let mut hibernated = self.hibernated();
+        hibernated.positions.insert(node, (conn, reply.position));
+        let sleepers = &mut hibernated.sleepers;
+        sleepers.confirm(node, asked, reply.woken.as_deref());
+        for (ends, is_lasting) in [(reply.running, false), (reply.hibernated, true)] {
+            for (id, voter, end) in ends {
+                let Some(group) = self.groups.group(id) else {
+                    continue;
+                };
+                self.record(group.replica(), voter, asked, end);
+                if is_lasting {
+                    let applied = group.replica().applied_position();
+                    sleepers.add_report(node, (id, voter, end), &applied);
+                }
+            }
+        }
+        self.raise_horizons(sleepers, Some(node), asked);
         self.awaited.lock().remove(&node);
+    }
+
+    async fn call(
+        &self,
+        node: NodeId,
+        groups: Vec<GroupId>,
+    ) -> Option<(Weak<Conn>, LogEndsAndWakeups)> {
+        let conn = self.context.links().to(node);
+        let conn = conn.filter(|it| it.peer_knows(Level::STALE_READS))?;
+        let weak = Arc::downgrade(&conn);
+        let last = self.hibernated.lock().positions.get(&node).cloned();
+        let position = last.filter(|it| it.0.ptr_eq(&weak)).map(|it| it.1);
+        let request = match conn.peer_knows(Level::WAKE_JOURNALS) {
+            true => StaleRequest::LogEndsAndWakeups(groups, position),
+            false => StaleRequest::LogEnds(groups),
+        };
+        let (Reply::Stale(reply), _) = conn
+            .call(Call::Stale(Box::new(request)), vec![])
+            .await
+            .ok()?
+        else {
+            return None;
+        };
+        let reply = match *reply {
+            StaleReply::LogEndsAndWakeups(reply) => reply,
+            StaleReply::LogEnds(running) => LogEndsAndWakeups {
+                running,
+                ..LogEndsAndWakeups::default()
+            },
+            _ => return None,
+        };
+        Some((weak, reply))
     }
 
     fn record(&self, replica: &Replica<R>, voter: ReplicaId, asked: Duration, end: u64) {
