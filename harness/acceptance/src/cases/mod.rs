@@ -41,6 +41,7 @@ mod live;
 mod load;
 mod locks;
 mod maintenance_memory;
+mod many_nodes;
 mod memory;
 mod metrics;
 mod mirrors;
@@ -51,6 +52,7 @@ mod packages;
 mod policies;
 mod posix;
 mod powercut;
+mod real_data;
 mod recovery;
 mod rollback;
 mod scale;
@@ -298,6 +300,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
+    &many_nodes::RESTART_AND_SHRINK,
+    &real_data::REPLACE_AND_RESTORE,
     &maintenance_memory::PEAKS,
     &memory::BUDGET,
     &mirrors::LARGE,
