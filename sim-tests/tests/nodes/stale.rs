@@ -314,14 +314,17 @@ fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
     });
 }
 
-/// In the second case node 3 misses a write, which the earlier reports must not cover.
+/// In the second case node 3 misses writes, which the earlier reports must not cover.
 #[test]
 fn hibernated_replicas_prove_what_they_have_and_no_more() {
     each(0..2, async |case| {
         let (mut cluster, writer, _) = at_rest_with(200).await;
         let mut files = fill(&writer).await;
-        writer.write(writer.root, "missed", &[7; 9000]).await;
-        writer.overwrite("missed", 100, &[0; 100]).await;
+        let gaps = Vec::from_iter((0..8).map(|number| format!("gap {number}")));
+        for name in &gaps {
+            writer.write(writer.root, name, &[7; 9000]).await;
+            writer.overwrite(name, 100, &[0; 100]).await;
+        }
         pause(60).await;
         let is_asleep = |it: &&Group<_>| it.replica().is_asleep();
         assert!(cluster.nodes[&3].groups().iter().filter(is_asleep).count() > 8);
@@ -338,14 +341,26 @@ fn hibernated_replicas_prove_what_they_have_and_no_more() {
                     group.replica().fall_silent();
                 }
             }
-            writer.overwrite("missed", 100, &[8; 100]).await;
+            for name in &gaps {
+                writer.overwrite(name, 100, &[8; 100]).await;
+            }
             pause(AT_REST_SECONDS).await;
         }
         kill_all_but(&mut cluster, &[3]).await;
         let (mount, _) = mount_stale(&cluster, "default").await;
-        verify(&mount, &files).await;
-        let found = read(&mount, "missed").await.map(|it| it.len());
-        assert_eq!(found, [Ok(9000), Err(FsError::Io)][usize::from(case == 1)]);
+        for (name, content) in &files {
+            let found = read(&mount, name).await.map(|it| it == *content);
+            assert_eq!(found, Ok(true), "{name}");
+        }
+        // It has the writes to the regions that it leads.
+        let mut missed = 0;
+        for name in &gaps {
+            match read(&mount, name).await {
+                Ok(found) => assert_eq!(found[100], if case == 1 { 8 } else { 0 }, "{name}"),
+                Err(_) => missed += 1,
+            }
+        }
+        assert_eq!(missed > 0, case == 1);
     });
 }
 
