@@ -2,10 +2,13 @@
 
 use core::time::Duration;
 
-use polyfs_schema::ids::NodeId;
+use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::limits::{CHUNK_BYTES, CLIENT_RETRY};
+use polyfs_schema::master_rpc::RegionLine;
+use polyfs_schema::request::Space;
 
-use super::content::{create, end, start_sync, write};
+use super::content::{create, start_sync, sync, write};
 use super::harness::Net;
 
 fn mounted() -> Net {
@@ -28,9 +31,46 @@ fn the_replicas_name_the_successor_of_a_dead_leader() {
         }
         write(&mut net, 0, file, 0, &[7; 9000]);
         let fsync = start_sync(&mut net, file.0);
-        assert!(end(&mut net, fsync).is_ok());
+        let has_ended = |net: &Net| net.outcomes.contains_key(&(0, fsync));
+        assert!(net.run_until(Duration::from_secs(3), has_ended));
+        assert!(net.outcomes[&(0, fsync)].is_ok());
         assert_eq!(net.cluster.whole_maps, 1);
     }
+}
+
+#[test]
+fn a_silent_leader_of_several_data_regions_delays_only_the_first() {
+    let mut net = mounted();
+    net.clients[0].use_reliable_transport();
+    let set_data_leaders = |lines: &mut [RegionLine], node| {
+        for line in lines.iter_mut().filter(|it| it.space == Space::Data) {
+            line.leader = Some(NodeId(node));
+        }
+    };
+    let file = create(&mut net, 0);
+    set_data_leaders(&mut net.cluster.lines, 1);
+    net.clients[0]
+        .parts
+        .regions
+        .replace(net.cluster.lines.clone());
+    set_data_leaders(&mut net.cluster.lines, 3);
+    net.dead = Some(NodeId(1));
+    let mut delayed = 0;
+    for chunk in 0..8 {
+        write(
+            &mut net,
+            0,
+            file,
+            chunk * 16 * CHUNK_BYTES + 9000,
+            &[7; 100],
+        );
+        let began = net.now;
+        sync(&mut net, 0, file.0);
+        delayed += usize::from(net.now.since(began) >= CLIENT_RETRY);
+    }
+    let regions = &net.clients[0].parts.regions;
+    let leaders = [3, 4].map(|group| regions.leader(GroupId(group)));
+    assert_eq!((delayed, leaders), (1, [Some(NodeId(3)); 2]));
 }
 
 #[test]
