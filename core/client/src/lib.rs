@@ -313,6 +313,9 @@ impl Client {
         self.advance(now);
         self.parts.metadata.hints.set_clock(now.wall);
         self.parts.requests.troubles.note_input(now.mono);
+        if matches!(input, Input::Answer { .. } | Input::LeasesRenewed { .. }) {
+            self.parts.requests.troubles.note_contact(now.mono);
+        }
         self.handover.handle(&mut self.parts, input);
     }
 

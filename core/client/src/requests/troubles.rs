@@ -2,7 +2,8 @@
 //!
 //! These are not the cluster's fault, and do not count:
 //!
-//! * the time before this process was paused, and that before its session was restored if the request then completes soon
+//! * the time before this process was paused, and that in which it heard from no node and lost its session, if the request
+//!   then completes soon
 //! * waits for another mount's lease or lock, and for free space
 //! * waits in the mount's own queues, where the requests ahead count instead
 //! * requests that no call depends on
@@ -56,6 +57,8 @@ pub(crate) struct Troubles {
     /// The first and the last of each region's latest series of responses that came too late for a lease.
     late: SortedMap<GroupId, (Instant, Instant)>,
     last_input: Instant,
+    /// The first and the last of the latest series of responses from nodes.
+    contact: (Instant, Instant),
     /// No wait began before this.
     resumed: Instant,
     /// When the process last continued after a pause.
@@ -70,9 +73,21 @@ impl Troubles {
         self.last_input = now;
     }
 
-    /// The master is reachable again, so either an outage or a fault of this machine has ended.
+    /// A node has responded, if only with a refusal.
+    pub(crate) fn note_contact(&mut self, now: Instant) {
+        self.contact = (self.contact_since(now), now);
+    }
+
+    fn contact_since(&self, now: Instant) -> Instant {
+        match now.since(self.contact.1) < PAUSE_MIN {
+            true => self.contact.0,
+            false => now,
+        }
+    }
+
+    /// The master is reachable again. This machine may have been at fault, except while nodes responded.
     pub(crate) fn note_session(&mut self, now: Instant) {
-        self.resumed = now;
+        self.resumed = self.resumed.max(self.contact_since(now));
         self.failures.retain(|_, it| it.is_data_lost);
     }
 

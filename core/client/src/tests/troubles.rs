@@ -75,6 +75,18 @@ fn a_pause_of_the_mount_is_no_trouble() {
 }
 
 #[test]
+fn a_lapse_of_the_session_excuses_a_wait_only_if_no_node_responded() {
+    for (is_partitioned, expected) in [(false, 1), (true, 0)] {
+        let (mut net, _) = stuck();
+        (net.master_unreachable, net.partitioned) = (true, is_partitioned);
+        net.pass(3 * STUCK_AFTER);
+        (net.master_unreachable, net.partitioned) = (false, false);
+        net.pass(SECOND);
+        assert_eq!(troubles(&mut net).len(), expected);
+    }
+}
+
+#[test]
 fn lock_waits_and_the_errors_of_applications_are_no_trouble() {
     let mut net = Net::new(1, 1);
     let (ino, kind) = (create(&mut net, 0).0, LockKind::Exclusive);
