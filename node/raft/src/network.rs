@@ -287,8 +287,26 @@ impl<R: Runtime> Network<R> {
         self.log.detector().allowance_for(node)
     }
 
+    /// Whether this follower has stopped responding, like so many others that no quorum is left. They may still receive, and
+    /// heartbeats would then keep them from electing a leader that hears them.
+    fn is_deaf(&self) -> bool {
+        let Ends { group, from, to } = self.ends;
+        let is_heard = |voter: &ReplicaId| {
+            let conn = || self.links.to(self.links.node_of(group, *voter)?);
+            *voter == from || conn().is_some_and(|it| !it.is_stalled())
+        };
+        !is_heard(&to) && {
+            let voters = self.state.voters();
+            voters.iter().filter(|it| is_heard(it)).count() * 2 <= voters.len()
+        }
+    }
+
     /// Sends a heartbeat. One to a distant or slow follower that keeps answering is acknowledged provisionally.
     async fn send_heartbeat(&self, request: Request<R>) -> AppendItem<R> {
+        if self.conn().is_ok() && self.is_deaf() {
+            self.confirmations.failed(self.ends.to);
+            return Err(unreachable_rpc("no quorum responds; giving up leadership"));
+        }
         let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
         let (term, allowance) = (request.vote.leader_id.term, self.allowance());
         let lately = now - (RAFT_ELECTION_MIN + round_trip * 2 + allowance.request());

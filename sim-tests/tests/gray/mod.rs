@@ -201,6 +201,12 @@ fn one_host_loses_incoming_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::In));
 }
 
+/// Once its connections are blocked, its heartbeats still arrive.
+#[test]
+fn one_host_loses_incoming_large_frames() {
+    is_masked(Target::Host, GrayFault::DropsLargeFrames(Direction::In));
+}
+
 #[test]
 fn one_host_loses_large_frames() {
     is_masked(Target::Host, GrayFault::DropsLargeFrames(Direction::Both));

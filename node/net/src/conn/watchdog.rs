@@ -11,7 +11,8 @@ use crate::runtime::Runtime;
 
 impl Conn {
     /// Whether the peer owes a response, and has not even acknowledged a ping for [`STALL`].
-    pub(crate) fn is_stalled(&self) -> bool {
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
         self.out.lock().as_ref().is_some_and(|out| {
             let limit = STALL + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
             out.awaits_peer() && (self.clock)().since(out.unanswered_since) >= limit

@@ -68,10 +68,19 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         // P2: a node with a stalled disk must lose its leaderships.
         if !replicas.log.anything_stands_still() {
             let handled = std::mem::take(disconnected);
-            for (node, pulse) in replicas.lull.heartbeats() {
+            let pulses = replicas.lull.heartbeats();
+            // So must one that hears no follower, although they may still hear it.
+            let is_deaf = pulses.len() > 1
+                && pulses.keys().all(|node| {
+                    let conn = self.context.links().to(*node);
+                    conn.is_none_or(|it| it.is_stalled())
+                });
+            for (node, pulse) in pulses {
                 if let Some(conn) = self.context.links().to(node) {
                     // A follower that misses this one receives the next, or wakes.
-                    let _ = conn.send(&Message::Pulse(pulse), vec![]);
+                    if !is_deaf {
+                        let _ = conn.send(&Message::Pulse(pulse), vec![]);
+                    }
                     if conn.stats().is_responsive() {
                         self.catch_up(replicas.lull.returned(node).into_iter().collect());
                     }
