@@ -135,17 +135,6 @@ pub(super) async fn move_writer(workload: &mut Workload) {
         network.set_machine_id(guest, host as u128 + 1);
     }
     let beside = maintenance::hosts(&cluster).swap_remove(host);
-    // Leaders avoid a slow uplink, and a node's estimate outlasts the limit by up to an hour.
-    let has_slow_uplink = cluster.bed.nodes().iter().any(|(index, node)| {
-        beside.contains(index)
-            && node
-                .links()
-                .uplink_rate()
-                .is_some_and(|it| it < FAST_RATE / 2)
-    });
-    if has_slow_uplink {
-        return;
-    }
     let is_led_elsewhere = || {
         let others = cluster
             .bed
@@ -154,7 +143,9 @@ pub(super) async fn move_writer(workload: &mut Workload) {
             .filter(|it| !beside.contains(&it.0));
         others.flat_map(|it| it.1.groups()).any(|group| {
             let region = group.replica().state().descriptor();
-            group.replica().is_leader() && region.is_some_and(|it| it.places.pool() == Some(volume))
+            group.replica().is_leader()
+                && region.is_some_and(|it| it.places.pool() == Some(volume))
+                && !has_slow_uplink(&cluster, group.replica().group(), &beside)
         })
     };
     let (file, mut edits) = workload.draw_file(volume, SMALL);
@@ -172,6 +163,24 @@ pub(super) async fn move_writer(workload: &mut Workload) {
     cluster
         .journal
         .mark_if(must_move, "leaders followed the writer");
+}
+
+/// Whether the group's replica on `host` has less than half the uplink of another, so that leaders avoid it.
+/// A node's estimate outlasts the limit by up to an hour.
+fn has_slow_uplink(cluster: &Cluster, group: GroupId, host: &[usize]) -> bool {
+    let fastest = |is_on_host: bool| {
+        let nodes = cluster.bed.nodes().into_iter();
+        nodes
+            .filter(|it| host.contains(&it.0) == is_on_host && it.1.replica(group).is_some())
+            .map(|it| {
+                it.1.links()
+                    .uplink_rate()
+                    .unwrap_or(FAST_RATE)
+                    .min(FAST_RATE)
+            })
+            .max()
+    };
+    (fastest(true).zip(fastest(false))).is_some_and(|(own, other)| own < other / 2)
 }
 
 /// Waits until the nodes store every group as the policies demand.
