@@ -37,6 +37,8 @@ pub(crate) struct Plan {
     pub(crate) own_disks: bool,
     /// Let the nodes' disk operations be delayed. This needs a C compiler.
     pub(crate) slow_disks: bool,
+    /// The directory in which the processes report their allocated memory.
+    pub(crate) heap_reports: Option<PathBuf>,
     /// Use a secret, and so TLS.
     pub(crate) secure: bool,
     /// The extra arguments of the nodes, apart from the spare.
@@ -51,6 +53,7 @@ pub(crate) struct Plan {
 struct Layout {
     network: Arc<Network>,
     slow_disks: Option<SlowDisks>,
+    heap_reports: Option<PathBuf>,
     nodes: usize,
 }
 
@@ -69,6 +72,9 @@ impl Hosts for Layout {
         let mut command = self.network.command(self.machine(host), program);
         if let (Host::Node(node), Some(disks)) = (host, &self.slow_disks) {
             disks.preload(node, &mut command);
+        }
+        if let Some(directory) = &self.heap_reports {
+            command.env("POLYFS_HEAP_REPORTS", directory);
         }
         command
     }
@@ -135,6 +141,7 @@ impl Cluster {
         let layout = Layout {
             network,
             slow_disks: slow_disks.transpose()?,
+            heap_reports: plan.heap_reports.clone(),
             nodes,
         };
         let mut disks = Disks(Vec::new());

@@ -58,6 +58,7 @@ impl Setup {
             mounts: self.mounts,
             own_disks: self.nemesis.fills_disks(),
             slow_disks: self.nemesis.slows_disks(),
+            heap_reports: None,
             secure: self.secure,
             node_arguments: Vec::new(),
             metadata: self.metadata,

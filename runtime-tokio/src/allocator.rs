@@ -8,11 +8,19 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// From so many bytes on a table is mapped.
 const TABLE_BYTES_MIN: usize = 64 << 10;
 /// Any larger block is mapped too. fuser reserves that much for each thread, and calloc(3) would make all of it resident.
 const HEAP_BYTES_MAX: usize = 16 << 20;
+
+static MAPPED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The size of all mapped blocks, resident or not.
+pub(crate) fn mapped_bytes() -> usize {
+    MAPPED_BYTES.load(Ordering::Relaxed)
+}
 
 /// The allocator of a process that holds many replicas.
 #[derive(Debug)]
@@ -34,7 +42,10 @@ fn map(bytes: usize) -> *mut u8 {
     // SAFETY: a new mapping, wherever there is room.
     match unsafe { libc::mmap(ptr::null_mut(), bytes, access, flags, -1, 0) } {
         libc::MAP_FAILED => ptr::null_mut(),
-        pages => pages.cast(),
+        pages => {
+            MAPPED_BYTES.fetch_add(bytes, Ordering::Relaxed);
+            pages.cast()
+        }
     }
 }
 
@@ -60,6 +71,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the layout says where the block came from. What the host can't unmap is lost, and harms nobody.
         unsafe {
             if is_mapped(layout) {
+                MAPPED_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
                 libc::munmap(block.cast(), layout.size());
             } else {
                 System.dealloc(block, layout);

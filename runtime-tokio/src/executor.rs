@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 
-use crate::{heap, timer_coalescing};
+use crate::{heap, heap_report, timer_coalescing};
 
 /// Ticks come at multiples of this: openraft's own period is 40 ms (13/64 of a heartbeat). A heartbeat is due every second
 /// one, and an election begins at most this much after its time-out (docs/design/replication.md).
@@ -31,6 +31,7 @@ pub fn executor() -> io::Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()?;
     executor.spawn(heap::shrink_when_idle());
+    executor.spawn(heap_report::run());
     Ok(executor)
 }
 

@@ -19,6 +19,15 @@ pub fn fit_heap(budget_bytes: u64) {
     }
 }
 
+/// The bytes of all blocks that are not free, modulo 4 GiB. Only the GNU C library reports them.
+#[allow(clippy::unnecessary_wraps, reason = "it depends on the target")]
+pub(crate) fn live_bytes() -> Option<u32> {
+    #[cfg(target_env = "gnu")]
+    return Some(gnu::live_bytes());
+    #[cfg(not(target_env = "gnu"))]
+    None
+}
+
 /// Gives back what the heap does not use whenever the process has been idle for a while; for as long as it runs.
 pub(crate) async fn shrink_when_idle() {
     #[cfg(target_env = "gnu")]
@@ -28,7 +37,7 @@ pub(crate) async fn shrink_when_idle() {
 #[cfg(target_env = "gnu")]
 #[expect(
     unsafe_code,
-    reason = "the standard library has no mallopt, malloc_trim, sbrk, madvise or clock of CPU time"
+    reason = "the standard library has no mallopt, mallinfo, malloc_trim, sbrk, madvise or clock of CPU time"
 )]
 mod gnu {
     use std::sync::OnceLock;
@@ -85,6 +94,12 @@ mod gnu {
     pub(super) fn use_one_arena() {
         // SAFETY: plain integers.
         unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+
+    pub(super) fn live_bytes() -> u32 {
+        // SAFETY: it takes no argument, and locks each arena. mallinfo2(3) would need glibc 2.33.
+        let info = unsafe { libc::mallinfo() };
+        info.uordblks.wrapping_add(info.hblkhd).cast_unsigned()
     }
 
     fn advise(huge_or_not: libc::c_int) {

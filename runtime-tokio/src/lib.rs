@@ -18,6 +18,7 @@ mod executor;
 mod filesystem;
 mod headroom;
 mod heap;
+mod heap_report;
 mod lanes;
 mod local;
 mod lock;

@@ -82,6 +82,7 @@ impl<'a> Trial<'a> {
             mounts: MOUNTS + usize::from(own_disks),
             own_disks,
             slow_disks: true,
+            heap_reports: None,
             // TLS handshakes are the most expensive work of a starved node.
             secure: matches!(script, Script::Slow(GrayFault::Starved)),
             node_arguments: Vec::from_iter(has_log_disk.then_some(logs)),

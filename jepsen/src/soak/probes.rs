@@ -8,7 +8,7 @@ use polyfs_processes::inspect;
 
 use super::samples::{Gauge, MIB, Sample, Unit};
 use super::services::{MIRROR_STATE, Services};
-use super::site::{CRASHING_WRITER, LASTING_NODES, MOUNTS, NODES, Site};
+use super::site::{CRASHING_WRITER, HEAP_REPORTS, LASTING_NODES, MOUNTS, NODES, Site};
 use super::tasks::REPOSITORY;
 use crate::cluster::HEAL_LIMIT;
 use crate::disk::allocated_bytes;
@@ -16,6 +16,9 @@ use crate::disk::allocated_bytes;
 /// A node's database cache follows the change log, which takes many hours to reach its limit.
 const NODE_MEMORY_TOLERANCE: u64 = 2 * MIB;
 const MEMORY_TOLERANCE: u64 = MIB;
+/// Each replica reserves 1.9 MB of queues, and replicas move between the nodes.
+const TABLES_TOLERANCE: u64 = 8 * MIB;
+const KEEPER: &str = "keeper";
 
 struct Process {
     name: String,
@@ -43,7 +46,7 @@ impl Probes {
         for (mount, (name, _)) in MOUNTS.into_iter().enumerate() {
             // The other keepers have nothing to do.
             let (role, id) = match mount {
-                CRASHING_WRITER => ("keeper", cluster.keeper(mount)?),
+                CRASHING_WRITER => (KEEPER, cluster.keeper(mount)?),
                 _ => ("worker", cluster.worker(mount)?),
             };
             add(
@@ -96,6 +99,18 @@ impl Probes {
                 *memory_tolerance,
                 memory,
             );
+            // A keeper writes no report.
+            if !name.ends_with(KEEPER) {
+                let (heap, tables) = allocated_memory(site, *id)?;
+                add(
+                    &format!("{name}.heap"),
+                    Unit::Bytes,
+                    *memory_tolerance,
+                    heap,
+                );
+                let tolerance = TABLES_TOLERANCE;
+                add(&format!("{name}.tables"), Unit::Bytes, tolerance, tables);
+            }
             add(
                 &format!("{name}.descriptors"),
                 Unit::Count,
@@ -143,6 +158,14 @@ impl Probes {
         }
         Ok(sample)
     }
+}
+
+/// The live bytes of a process's heap, and the size of the tables that it has mapped.
+fn allocated_memory(site: &Site, process: u32) -> Result<(u64, u64)> {
+    let path = site.home().join(HEAP_REPORTS).join(process.to_string());
+    let report = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    let (heap, tables) = report.trim().split_once(' ').context("a bad heap report")?;
+    Ok((heap.parse()?, tables.parse()?))
 }
 
 /// The value of a series in a node's `/metrics`.

@@ -34,6 +34,7 @@ pub(super) const HTTP_ADDRESS: &str = "127.0.0.1:7780";
 pub(super) const AMPLE_QUOTA: &str = "8GiB";
 /// Longer than the takeover of an exclusive volume. Delays are not judged.
 const WAIT: &str = "--wait=45s";
+pub(super) const HEAP_REPORTS: &str = "heap";
 pub(super) const CACHE_BYTES: u64 = 64 << 20;
 pub(super) const SCHEDULED_SNAPSHOTS: usize = 3;
 
@@ -79,6 +80,8 @@ pub(super) struct Site {
 impl Site {
     /// Starts the cluster, and mounts its volumes with tokens and a shared disk cache.
     pub(super) fn start(binary: &Path, home: &Path) -> Result<Self> {
+        let heap_reports = home.canonicalize()?.join(HEAP_REPORTS);
+        std::fs::create_dir(&heap_reports)?;
         let plan = Plan {
             binary: binary.into(),
             home: home.into(),
@@ -86,6 +89,7 @@ impl Site {
             mounts: MOUNTS.len(),
             own_disks: true,
             slow_disks: false,
+            heap_reports: Some(heap_reports),
             secure: true,
             node_arguments: vec![format!("--http={HTTP_ADDRESS}")],
             metadata: Metadata::Durable,
