@@ -18,6 +18,10 @@ use crate::history::CommittedHistory;
 
 /// An alert that is not repeated expires after this.
 const ALERT_LIFETIME: Duration = Duration::from_secs(5);
+/// A node with more connections polls only some peers in each round.
+const FEW_PEERS: usize = 16;
+/// So many peers that share no awake group with it are then polled in each round.
+const OTHERS_PER_ROUND: usize = 4;
 
 /// Whether this node still has a position that a peer remembers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +55,7 @@ pub struct RollbackMonitor {
     ledger: Ledger,
     is_run_durable: bool,
     polls: SortedMap<NodeId, PollState>,
+    rounds: usize,
     alerts: SortedMap<NodeId, (Instant, Alerts)>,
     last_broadcast: Alerts,
     set_aside: usize,
@@ -127,6 +132,32 @@ impl RollbackMonitor {
                 .position(sequence)
                 .filter(|_| self.is_run_durable),
         }
+    }
+
+    /// Selects the peers of one round of polls, given the number of each one's connection.
+    ///
+    /// A large cluster's master is connected to every node. So only new connections and the `partners` in awake groups are
+    /// always selected. The others take turns, because they may hold shards or sole replicas.
+    pub fn select_peers(
+        &mut self,
+        connections: &[(NodeId, u64)],
+        partners: impl FnOnce() -> BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let peers = connections.iter().map(|(peer, _)| *peer);
+        if connections.len() <= FEW_PEERS {
+            return peers.collect();
+        }
+        let first = self.rounds.wrapping_mul(OTHERS_PER_ROUND) % connections.len();
+        self.rounds = self.rounds.wrapping_add(1);
+        let mut selected = partners();
+        selected.extend(peers.cycle().skip(first).take(OTHERS_PER_ROUND));
+        for (peer, number) in connections {
+            let last = self.polls.get(peer);
+            if !matches!(last, Some(PollState::Done { connection, .. }) if connection == number) {
+                selected.insert(*peer);
+            }
+        }
+        selected
     }
 
     /// Begins a poll on a new connection and after writes. An idle cluster sends nothing.
@@ -292,6 +323,35 @@ mod tests {
             assert!(!monitor.end_poll(poll, Some(report)));
             assert_eq!(monitor.begin_poll(PEER, connection, sequence), None);
         }
+    }
+
+    #[test]
+    fn a_round_polls_partners_and_new_connections_and_the_others_in_turn() {
+        let mut monitor = started(Ledger::default(), 1, 11, 0);
+        let report = monitor.ledger().position(9).map(|it| PositionReport {
+            was_rolled_back: false,
+            position: Some(it),
+        });
+        let mut round = |connections: &[(NodeId, u64)], sequence| {
+            let selected = monitor.select_peers(connections, || [PEER].into());
+            for (peer, number) in connections.iter().filter(|it| selected.contains(&it.0)) {
+                let poll = monitor.begin_poll(*peer, *number, sequence).unwrap();
+                monitor.end_poll(poll, report);
+            }
+            selected
+        };
+        let mut connections = Vec::from_iter((0..1000).map(|node| (NodeId(node), 1)));
+        assert_eq!(round(&connections, 0).len(), 1000);
+        let mut polled = BTreeSet::new();
+        for sequence in 1..=250 {
+            let selected = round(&connections, sequence);
+            assert!(selected.contains(&PEER) && selected.len() <= 5);
+            polled.extend(selected);
+        }
+        assert_eq!(polled.len(), 1000);
+        connections[500].1 = 2;
+        assert!(round(&connections, 251).contains(&NodeId(500)));
+        assert_eq!(round(&connections[..FEW_PEERS], 252).len(), FEW_PEERS);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::planted;
 use polyfs_schema::security::SecurityReport;
+use polyfs_schema::time::Instant;
 
 pub use self::connect::cluster_at;
 pub use self::gate::Gate;
@@ -32,6 +33,9 @@ use crate::handshake;
 use crate::runtime::{Net, Runtime};
 use crate::uplink::Uplink;
 use crate::wire::{Message, NodeIdentity};
+
+const FEW_CONNECTIONS: usize = 16;
+const ROUND_TRIP_CACHED: Duration = Duration::from_millis(200);
 
 /// The connections of one process. A process that is not a node dials but never accepts. Cheap to clone.
 pub struct Links<R: Runtime> {
@@ -59,6 +63,8 @@ struct Inner<R: Runtime> {
     plaintext: PlaintextPeers,
     uplink: Arc<Uplink>,
     peers: Mutex<SortedMap<NodeId, PeerLink>>,
+    /// The cached [`Links::round_trip`], and its expiry.
+    longest_round_trip: Mutex<Option<(Duration, Instant)>>,
     replicas: Mutex<SortedMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
     /// The connections of processes that are not nodes.
@@ -97,6 +103,7 @@ impl<R: Runtime> Links<R> {
             plaintext: PlaintextPeers::default(),
             uplink: Arc::default(),
             peers: Mutex::default(),
+            longest_round_trip: Mutex::default(),
             replicas: Mutex::default(),
             incoming: Mutex::new(None),
             mounts: Mutex::default(),
@@ -293,11 +300,20 @@ impl<R: Runtime> Links<R> {
         self.all_stats().iter().map(|link| link.transferred).sum()
     }
 
-    /// The longest round trip to a connected node.
+    /// The longest round trip to a connected node. Many requests need it, so with many connections it is cached briefly.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
-        let all = self.all_stats().into_iter().map(|link| link.round_trip);
-        all.max().unwrap_or_default()
+        let now = self.inner.runtime.now().mono;
+        let cached = *self.inner.longest_round_trip.lock();
+        if let Some((longest, _)) = cached.filter(|(_, expiry)| now < *expiry) {
+            return longest;
+        }
+        let all = self.all_stats();
+        let longest = all.iter().map(|it| it.round_trip).max().unwrap_or_default();
+        if all.len() > FEW_CONNECTIONS {
+            *self.inner.longest_round_trip.lock() = Some((longest, now + ROUND_TRIP_CACHED));
+        }
+        longest
     }
 
     /// The longest round trip to another replica of a group.
@@ -347,12 +363,17 @@ impl<R: Runtime> Links<R> {
         live
     }
 
+    /// The open connection to each connected node, in the order of their IDs. Never dials.
+    #[must_use]
+    pub fn connections(&self) -> Vec<(NodeId, Arc<Conn>)> {
+        let peers = self.inner.peers.lock();
+        let live = |(node, peer): (&NodeId, &PeerLink)| Some((*node, peer.live()?));
+        peers.iter().filter_map(live).collect()
+    }
+
     /// Sends a message to every connected node, without dialling.
     pub fn tell_all(&self, message: &Message) {
-        let peers = self.inner.peers.lock();
-        let live: Vec<_> = peers.values().filter_map(PeerLink::live).collect();
-        drop(peers);
-        for conn in live {
+        for (_, conn) in self.connections() {
             // The message is sent periodically, so a failure is harmless.
             let _ = conn.send(message, vec![]);
         }

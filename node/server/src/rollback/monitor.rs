@@ -1,6 +1,7 @@
 //! Drives [`polyfs_replication::rollback`]: exchanges log positions and alerts with peers, saves the ledger, and holds this node's
 //! replicas back after a rollback.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -312,23 +313,30 @@ impl<R: Runtime> Monitor<R> {
                 .retain_held(|group, id| self.stays_held(group, id));
             let alerts = self.own_alerts();
             let broadcasts = self.state.lock().should_broadcast(alerts);
-            for peer in links
-                .addresses()
-                .into_keys()
-                .filter(|it| links.reaches(*it))
-            {
-                let Some(conn) = links.to(peer).filter(|it| it.peer_knows(Level::RESILIENCE))
-                else {
-                    continue;
-                };
+            let mut conns = links.connections();
+            conns.retain(|(_, conn)| conn.peer_knows(Level::RESILIENCE));
+            let numbers = Vec::from_iter(conns.iter().map(|(peer, it)| (*peer, it.number())));
+            let selected = self.state.lock().select_peers(&numbers, || self.partners());
+            for (peer, conn) in conns {
                 if broadcasts {
                     // To every peer, since any may become master. A lost one is repeated, or the old one expires.
                     let _ = conn.send(&Message::Alerts(alerts), vec![]);
                 }
-                self.poll(peer, conn);
+                if selected.contains(&peer) {
+                    self.poll(peer, conn);
+                }
             }
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
         }
+    }
+
+    /// The nodes with a replica of a group that is awake here.
+    fn partners(&self) -> BTreeSet<NodeId> {
+        let (links, groups) = (self.context.links(), self.groups.awake_and([]));
+        let replicas = groups
+            .iter()
+            .flat_map(|it| links.replicas_of(it.replica().group()));
+        replicas.map(|(_, node)| node).collect()
     }
 
     /// Asks for a peer's position on a new connection and after writes. An idle cluster sends nothing.
