@@ -1,9 +1,12 @@
 //! An acceptance test for a rolling restart and the shrinking of a large cluster with TLS.
 
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use polyfs_processes::inspect;
+use polyfs_processes::cluster::{Host, Hosts, Loopback};
+use polyfs_processes::{self as processes, inspect};
 
 use super::cluster::{Cluster, Options, Status};
 use super::files::{Files, Reader};
@@ -28,8 +31,51 @@ pub(super) const RESTART_AND_SHRINK: TestCase = TestCase {
     run,
 };
 
+/// Keeps the nodes' data on a sparse disk, because together they allocate 83 GB of logs and reserves that they hardly write.
+struct SparseDisk(PathBuf);
+
+impl SparseDisk {
+    fn mount(point: PathBuf) -> Result<Self> {
+        let script = r#"truncate -s 256G "$1.image"; mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 -T largefile "$1.image"
+            mount -o loop,noinit_itable "$1.image" "$1""#;
+        processes::check(
+            "a disk",
+            &mut processes::bash(script, &[&point]),
+            STEP_LIMIT,
+        )?;
+        Ok(Self(point))
+    }
+}
+
+impl Drop for SparseDisk {
+    fn drop(&mut self) {
+        let mut unmount = processes::bash(r#"umount --lazy "$1""#, &[&self.0]);
+        // The removal of the scratch directory reports a failure.
+        let _ = processes::check("unmounting", &mut unmount, STEP_LIMIT);
+    }
+}
+
+impl Hosts for SparseDisk {
+    fn command(&self, host: Host, program: &Path) -> Command {
+        Loopback.command(host, program)
+    }
+
+    fn listen_address(&self, host: Host) -> Result<String> {
+        Loopback.listen_address(host)
+    }
+
+    fn data_directory(&self, node: usize) -> PathBuf {
+        self.0.join(Loopback.data_directory(node))
+    }
+
+    fn node_name(&self, node: usize) -> String {
+        Loopback.node_name(node)
+    }
+}
+
 fn run(context: &Context) -> Result<Measurement> {
     let options = Options {
+        hosts: Box::new(SparseDisk::mount(context.directory("disk")?)?),
         secure: true,
         start_limit: STEP_LIMIT,
         ..Options::default()
