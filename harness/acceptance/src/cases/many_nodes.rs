@@ -31,23 +31,18 @@ pub(super) const RESTART_AND_SHRINK: TestCase = TestCase {
     run,
 };
 
-/// Keeps the nodes' data on a sparse disk, because together they allocate 83 GB of logs and reserves that they hardly write.
-struct SparseDisk(PathBuf);
+/// Keeps the nodes' data on ramfs, where they need no reserve. On a disk, their logs and reserves would take 83 GB.
+struct MemoryDisk(PathBuf);
 
-impl SparseDisk {
+impl MemoryDisk {
     fn mount(point: PathBuf) -> Result<Self> {
-        let script = r#"truncate -s 256G "$1.image"; mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 -T largefile "$1.image"
-            mount -o loop,noinit_itable "$1.image" "$1""#;
-        processes::check(
-            "a disk",
-            &mut processes::bash(script, &[&point]),
-            STEP_LIMIT,
-        )?;
+        let mut mount = processes::bash(r#"mount -t ramfs ramfs "$1""#, &[&point]);
+        processes::check("mounting", &mut mount, STEP_LIMIT)?;
         Ok(Self(point))
     }
 }
 
-impl Drop for SparseDisk {
+impl Drop for MemoryDisk {
     fn drop(&mut self) {
         let mut unmount = processes::bash(r#"umount --lazy "$1""#, &[&self.0]);
         // The removal of the scratch directory reports a failure.
@@ -55,7 +50,7 @@ impl Drop for SparseDisk {
     }
 }
 
-impl Hosts for SparseDisk {
+impl Hosts for MemoryDisk {
     fn command(&self, host: Host, program: &Path) -> Command {
         Loopback.command(host, program)
     }
@@ -75,7 +70,7 @@ impl Hosts for SparseDisk {
 
 fn run(context: &Context) -> Result<Measurement> {
     let options = Options {
-        hosts: Box::new(SparseDisk::mount(context.directory("disk")?)?),
+        hosts: Box::new(MemoryDisk::mount(context.directory("disk")?)?),
         secure: true,
         start_limit: STEP_LIMIT,
         ..Options::default()
