@@ -35,6 +35,8 @@ pub(crate) struct Closed {
 pub(crate) struct Context<'a, T> {
     pub(crate) now: Instant,
     pub(crate) config: &'a Config,
+    /// See [`crate::PageCache::set_write_back_zeroes`].
+    pub(crate) write_back_zeroes: bool,
     /// See [`Config::waiting_writes_max`].
     pub(crate) may_delay_write: bool,
     pub(crate) out: Vec<Action<T>>,
@@ -63,6 +65,8 @@ pub(crate) struct Inode<T> {
     beyond_end: Option<Mask>,
     /// A mapping has been written back since the file was opened.
     has_stores: bool,
+    /// See [`crate::Permit::was_end_zeroed`].
+    was_end_zeroed: bool,
     accesses: Accesses<T>,
     waiters: Vec<Waiter<T>>,
     purge: Purge,
@@ -88,6 +92,7 @@ impl<T> Inode<T> {
             outdated_end: None,
             beyond_end: None,
             has_stores: false,
+            was_end_zeroed: false,
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
@@ -243,6 +248,7 @@ impl<T> Inode<T> {
             Event::Report(caller, report, token) => self.report(cx, caller, report, token),
             Event::Purge => self.purge.request(),
             Event::PurgeAcknowledged => self.purge.acknowledge(),
+            Event::Stalled(job) if self.pages.is_tail_written_back(job) => {}
             Event::Stalled(job) => self.on_repaired(job, false),
             Event::Dropped(job) => {
                 self.pages.finish(job, self.may_have_copies(cx));

@@ -21,6 +21,8 @@ pub(crate) struct Job {
     pub(crate) ranges: Ranges,
     /// See [`Action::DropPages`].
     pub(crate) tail: Option<Range<u64>>,
+    /// That page has been written back, so no write has it locked.
+    pub(crate) is_tail_written_back: bool,
     /// The bytes that are stale in pages that it has yet to drop.
     pub(crate) masks: Vec<Mask>,
     /// The pages are current, so that no reply waits for it.
@@ -218,6 +220,18 @@ impl Pages {
             self.copies.extend(job.masks().filter(|_| leaves_copies));
         }
         self.limit_copies();
+    }
+
+    /// A job that waits for this write-back looks stalled, but ends without a write's reply.
+    pub(crate) fn on_writing_back(&mut self, bytes: &Range<u64>) {
+        for (_, job) in &mut self.jobs {
+            job.is_tail_written_back |= job.tail.iter().any(|tail| overlap(tail, bytes));
+        }
+    }
+
+    pub(crate) fn is_tail_written_back(&self, id: JobId) -> bool {
+        let mut jobs = self.jobs.iter();
+        jobs.any(|(own, job)| *own == id && job.is_tail_written_back)
     }
 
     /// The kernel has waited for the write-back of these pages.

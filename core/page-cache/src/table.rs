@@ -40,6 +40,7 @@ struct Active<T> {
 #[derive(Debug)]
 pub struct PageCache<T> {
     config: Config,
+    write_back_zeroes: bool,
     active: SortedMap<Ino, Box<Active<T>>>,
     closed: SortedMap<Ino, Closed>,
     timers: SortedSet<(Instant, Ino)>,
@@ -53,6 +54,7 @@ impl<T> PageCache<T> {
     pub const fn new(config: Config) -> Self {
         Self {
             config,
+            write_back_zeroes: false,
             active: SortedMap::new(),
             closed: SortedMap::new(),
             timers: SortedSet::new(),
@@ -64,6 +66,11 @@ impl<T> PageCache<T> {
     /// The kernel's properties, some of which are known only after INIT.
     pub const fn config_mut(&mut self) -> &mut Config {
         &mut self.config
+    }
+
+    /// Sets whether the kernel zeroes the cached bytes beyond its size when it writes back their page (Linux 6.17).
+    pub const fn set_write_back_zeroes(&mut self, zeroes: bool) {
+        self.write_back_zeroes = zeroes;
     }
 
     /// Handles an event. `content` must return the client's current knowledge, so that events see it in their own order.
@@ -147,6 +154,7 @@ impl<T> PageCache<T> {
         let mut cx = Context {
             now,
             config: &self.config,
+            write_back_zeroes: self.write_back_zeroes,
             may_delay_write: self.waiting_writes < self.config.waiting_writes_max,
             out: Vec::new(),
         };

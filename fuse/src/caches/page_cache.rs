@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ pub(crate) struct PageCache {
     refreshers: Arc<Mutex<Vec<u32>>>,
     /// Held shared from the decision on a reply's size until that reply is sent.
     sending_size: RwLock<()>,
+    write_back_zeroes: AtomicBool,
     pub(crate) barrier: Arc<Barrier>,
 }
 
@@ -106,6 +108,7 @@ impl PageCache {
             mount: OnceLock::new(),
             refreshers: Arc::default(),
             sending_size: RwLock::default(),
+            write_back_zeroes: AtomicBool::new(false),
             barrier: Arc::default(),
         })
     }
@@ -160,6 +163,9 @@ impl PageCache {
         let config = state.machine.config_mut();
         config.flushes_before_direct_io = features.maps_direct_files;
         config.awaits_write_back = features.awaits_write_back;
+        (state.machine).set_write_back_zeroes(features.write_back_zeroes);
+        self.write_back_zeroes
+            .store(features.write_back_zeroes, Ordering::Relaxed);
     }
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
@@ -310,14 +316,18 @@ impl PageCache {
                 if let Some(tail) = tail {
                     kernel.drop_locked_page(number, tail, || {
                         preempted::wait_for(&readers);
+                        // The invalidation may instead be waiting for a write-back, which must then arrive first.
+                        if this.write_back_zeroes.load(Ordering::Relaxed) {
+                            this.drain(kernel, ino);
+                        }
                         this.handle(ino, Event::Stalled(job));
                     });
                 }
                 // A thread that still waits for its reply would count as having run.
                 drop(this.sending_size.write());
                 preempted::wait_for(&readers);
-                if drains && let Err(error) = this.barrier.pass(kernel, &this.mount.wait().path) {
-                    tracing::info!(?ino, %error, "cannot drain the kernel's queue");
+                if drains {
+                    this.drain(kernel, ino);
                 }
                 this.handle(ino, Event::Dropped(job));
             }),
@@ -341,6 +351,12 @@ impl PageCache {
                 }
                 self.handle(ino, Event::PurgeAcknowledged);
             }
+        }
+    }
+
+    fn drain(&self, kernel: &Notifier, ino: Ino) {
+        if let Err(error) = self.barrier.pass(kernel, &self.mount.wait().path) {
+            tracing::info!(?ino, %error, "cannot drain the kernel's queue");
         }
     }
 

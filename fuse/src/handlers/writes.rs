@@ -2,20 +2,26 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{ReplyWrite, WriteFlags};
 use polyfs_client::LossCause;
 use polyfs_client::diagnosis::IoCause;
-use polyfs_page_cache::{self as cache, Access};
+use polyfs_page_cache::{self as cache, Access, Permit};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use crate::caches::page_cache::Running;
 use crate::context::Context;
+use crate::notify::notifier::Notifier;
 use crate::process::caller::Caller;
+use crate::process::write_buffer::{self, WriteCall};
 use crate::protocol::errno::failure;
 use crate::trace::call::Operation;
+
+/// Reading a caller's memory can wait for a page fault that waits for the write.
+const RESTORE_LIMIT: Duration = Duration::from_secs(5);
 
 /// One WRITE request.
 pub(crate) struct Write {
@@ -57,6 +63,64 @@ impl Write {
     }
 
     pub(crate) fn start(self) {
+        self.begin(|this, running, permit| match permit.exposed.clone() {
+            Some(exposed) if this.data[this.indices(&exposed)].contains(&0) => {
+                this.verify(running, exposed);
+            }
+            _ => this.proceed(running, &permit),
+        });
+    }
+
+    fn indices(&self, bytes: &Range<u64>) -> Range<usize> {
+        let index = |at| usize::try_from(at - self.offset).expect("a request is small");
+        index(bytes.start)..index(bytes.end)
+    }
+
+    /// Finds out whether a write-back may have caused the zeros among the `exposed` bytes, and then starts again.
+    fn verify(self, running: Running, exposed: Range<u64>) {
+        running.finish(cache::Outcome::Failed, move |permit| {
+            if permit.was_end_zeroed {
+                let invalidator = self.cx.invalidator.clone();
+                invalidator.run(move |kernel| self.restore(kernel, &exposed));
+            } else {
+                self.resume();
+            }
+        });
+    }
+
+    /// Takes the `exposed` bytes from the caller's memory. If that is impossible and they look zeroed, the caller must repeat
+    /// the write, which then finds no dirty page.
+    fn restore(mut self, kernel: &Notifier, exposed: &Range<u64>) {
+        let indices = self.indices(exposed);
+        let call = WriteCall {
+            tid: self.caller.tid,
+            inode: self.cx.numbers.number(self.ino).0,
+            append_offset: self.is_append().then_some(self.offset),
+        };
+        let (received, offset) = (self.data.slice(indices.clone()), exposed.start);
+        let original = move || call.original(offset, &received);
+        match kernel.call_mount(RESTORE_LIMIT, original) {
+            Ok(original) => {
+                let mut data = self.data.to_vec();
+                data[indices].copy_from_slice(&original);
+                self.data = data.into();
+            }
+            Err(error) if write_buffer::looks_zeroed(offset, &self.data[indices]) => {
+                let path = self.cx.client.last_path(self.ino);
+                let path = String::from_utf8_lossy(&path);
+                tracing::info!(?path, %error, "write failed with EINTR: the kernel may have zeroed its bytes");
+                return self.reply.error(fuser::Errno::EINTR);
+            }
+            Err(_) => {}
+        }
+        self.resume();
+    }
+
+    fn resume(self) {
+        self.begin(|this, running, permit| this.proceed(running, &permit));
+    }
+
+    fn begin(self, then: impl FnOnce(Self, Running, Permit) + Send + 'static) {
         let range = self.offset..self.offset + self.data.len() as u64;
         let access = match self.is_mapped() {
             true => Access::WriteBack(range),
@@ -68,12 +132,16 @@ impl Write {
         };
         let file = (self.ino, Some(self.handle));
         Arc::clone(&self.cx.pages).begin(self.caller, file, access, move |running, permit| {
-            let parts = permit.parts(self.offset, &self.data);
-            match permit.generation() {
-                Some(generation) => self.apply_if_current(running, parts, generation),
-                None => self.apply(running, parts),
-            }
+            then(self, running, permit);
         });
+    }
+
+    fn proceed(self, running: Running, permit: &Permit) {
+        let parts = permit.parts(self.offset, &self.data);
+        match permit.generation() {
+            Some(generation) => self.apply_if_current(running, parts, generation),
+            None => self.apply(running, parts),
+        }
     }
 
     /// Refuses a late write-back, which would replace another mount's bytes. The kernel reports that at msync and close.

@@ -7,3 +7,4 @@ pub(crate) mod privileges;
 pub(crate) mod proc_files;
 pub(crate) mod replayers;
 pub(crate) mod signals;
+pub(crate) mod write_buffer;

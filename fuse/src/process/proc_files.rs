@@ -15,7 +15,7 @@ pub(crate) fn read<T: FromRead>(tid: u32, file: &str) -> Option<T> {
     T::from_read(text(tid, file)?.as_bytes()).ok()
 }
 
-fn text(tid: u32, file: &str) -> Option<String> {
+pub(crate) fn text(tid: u32, file: &str) -> Option<String> {
     let bytes = PROC_IS_OURS
         .then(|| std::fs::read(format!("/proc/{tid}/{file}")))?
         .ok()?;

@@ -18,6 +18,8 @@ pub(crate) struct Features {
     pub(crate) marks_unprivileged: bool,
     /// An invalidation waits for write-back that is under way. Older kernels write from a copy of the page.
     pub(crate) awaits_write_back: bool,
+    /// A write-back zeroes the cached bytes beyond the kernel's size (Linux 6.17, which has the protocol version of 6.16).
+    pub(crate) write_back_zeroes: bool,
     /// Direct writes can safely share the inode's lock (Linux 6.16). On earlier kernels, two that meet a mapping's
     /// write-back both call `fuse_set_nowrite`, and the second hits a `BUG_ON`.
     pub(crate) has_parallel_writes: bool,
@@ -62,6 +64,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     Features {
         maps_direct_files: maps.is_ok(),
         awaits_write_back: config.kernel_abi().1 >= 46,
+        write_back_zeroes: config.kernel_abi().1 >= 44,
         has_parallel_writes: config.kernel_abi().1 >= 44,
         marks_unprivileged: config
             .capabilities()

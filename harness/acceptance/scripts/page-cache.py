@@ -3,6 +3,7 @@
 Usage: page-cache.py MOUNT_A MOUNT_B [TEST...]
 """
 
+import ctypes
 import fcntl
 import mmap
 import multiprocessing
@@ -157,6 +158,48 @@ def append_by_write_flag(local: Path, remote: Path) -> None:
     assert remote.read_bytes() == b"ababab"
 
 
+def write_back_forever(path: Path) -> None:
+    while True:
+        os.close(os.open(path, os.O_RDWR))
+
+
+def extend_dirty_page(local: Path, remote: Path) -> None:
+    """A write-back must not zero the bytes that a write adds to the same page."""
+    expected = bytearray(RECORD)
+    local.write_bytes(expected)
+    fd, source = os.open(local, os.O_RDWR), os.memfd_create("source")
+    closer = FORK.Process(target=write_back_forever, args=(local,), daemon=True)
+    closer.start()
+    libc = ctypes.CDLL(None)
+    libc.mmap.restype = ctypes.c_void_p
+    # Python's own mappings cannot be longer than the file.
+    mapping = libc.mmap(None, ctypes.c_size_t(1 << 30), 3, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+    turn, end = 0, time.monotonic() + 2 * SECONDS
+    while turn < RECORDS_MIN or time.monotonic() < end:
+        turn, size = turn + 1, len(expected)
+        record = bytes(100) if turn % 7 == 0 else RECORD
+        os.pwrite(source, record, 0)
+        os.lseek(fd, size, os.SEEK_SET)
+        expected[-1] = ord("s")
+        ctypes.memset(mapping + size - 1, expected[-1], 1)
+        if turn % 4 == 0:
+            written = os.write(fd, record)
+        elif turn % 4 == 1:
+            written = os.pwrite(fd, record, size)
+        elif turn % 4 == 2:
+            written = os.writev(fd, [record[:30], record[30:]])
+        else:
+            written = os.sendfile(fd, source, 0, len(record))
+        assert written == len(record)
+        assert os.pread(fd, len(record), size) == record, f"turn {turn}: wrong cached bytes"
+        expected += record
+    closer.kill()
+    closer.join()
+    libc.munmap(ctypes.c_void_p(mapping), ctypes.c_size_t(1 << 30))
+    os.close(fd)
+    assert remote.read_bytes() == expected
+
+
 def main() -> None:
     local = Path(tempfile.mkdtemp(dir=sys.argv[1]))
     remote = Path(sys.argv[2], local.name)
@@ -164,6 +207,7 @@ def main() -> None:
         store_after_append,
         store_during_appends,
         store_around_direct_overwrite,
+        extend_dirty_page,
         append_by_fcntl,
         append_by_write_flag,
         follow_append,

@@ -191,8 +191,21 @@ impl<'a> Access<'a> {
         } else {
             offset as u64
         };
-        self.trace
-            .call(name, || self.write_to(kind, &file, offset, data))
+        // The mount cannot restore the bytes of these calls if a write-back has zeroed them (docs/reference/semantics.md).
+        let mut repeats = match kind {
+            Kind::SendfileWrite | Kind::SpliceWrite | Kind::AioWrite | Kind::UringWrite => 0..8,
+            _ => 0..0,
+        };
+        self.trace.call(name, || {
+            loop {
+                match self.write_to(kind, &file, offset, data) {
+                    Err(error)
+                        if error.kind() == io::ErrorKind::Interrupted
+                            && repeats.next().is_some() => {}
+                    result => return result,
+                }
+            }
+        })
     }
 
     fn write_to(

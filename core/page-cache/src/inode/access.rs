@@ -1,13 +1,17 @@
 //! Starts and finishes the reads, writes and truncations of a file.
 
 use alloc::vec::Vec;
+use core::ops::Range;
+
+use polyfs_schema::planted;
 
 use super::{Context, Inode, rules};
 use crate::accesses::Entry;
-use crate::mask::Mask;
+use crate::mask::{Condition, Mask};
 use crate::pages::Job;
 use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
 use crate::purge::SLOT_TIME;
+use crate::ranges::intersection;
 use crate::size::Effect;
 use crate::stale::stale_bytes;
 use crate::waiter::{Lock, Needs, Then};
@@ -24,6 +28,11 @@ impl<T> Inode<T> {
         if let Access::Fill(range) = &access {
             self.pages.on_fill_requested(range);
             self.pages.note_reader(caller.thread);
+        } else if let Access::WriteBack(range) = &access
+            && cx.write_back_zeroes
+        {
+            self.was_end_zeroed |= !self.pages.around(range.end).is_empty();
+            self.pages.on_writing_back(range);
         } else if access.is_change() {
             self.failed_writes.on_change(caller, &access);
             self.size.confirm_by_change(caller);
@@ -105,11 +114,35 @@ impl<T> Inode<T> {
                 let (size, end) = (self.file_size(), &mut self.outdated_end);
                 let mut stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
                 stale.extend(self.beyond_end.take());
+                permit.exposed = self.exposed_bytes(cx, change);
+                stale.extend(permit.exposed.clone().map(|range| Mask {
+                    range,
+                    condition: Condition::Zeroed,
+                }));
                 entry.repair = self.repair(cx, change, stale);
             }
         }
         self.accesses.start(entry);
         cx.out.push(Action::Resume(token, permit));
+    }
+
+    /// See [`Permit::exposed`].
+    fn exposed_bytes(&self, cx: &Context<'_, T>, change: &Access) -> Option<Range<u64>> {
+        let Access::Write {
+            range,
+            is_direct: false,
+            ..
+        } = change
+        else {
+            return None;
+        };
+        let kernel = self.size.settled();
+        let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
+        let is_exposed = cx.write_back_zeroes
+            && !bytes.is_empty()
+            && (self.was_end_zeroed || self.may_be_dirty(&bytes))
+            && !planted!("extension_exposed_to_write_back");
+        is_exposed.then_some(bytes)
     }
 
     pub(super) fn finish(

@@ -159,6 +159,8 @@ impl<T> Inode<T> {
                     .on_succeeded(now, caller, self.size.visible());
                 self.size.apply(now, caller.thread, effect, size);
                 permit.size = effect.sets().then_some(size);
+                permit.was_end_zeroed =
+                    effect == Effect::GuardedExtend && core::mem::take(&mut self.was_end_zeroed);
             }
             (Then::Fill(id, bytes), _) => {
                 if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)

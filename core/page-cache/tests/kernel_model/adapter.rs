@@ -48,8 +48,10 @@ impl Adapter {
             awaits_write_back: linux >= Linux::V7_3,
             waiting_writes_max: usize::MAX,
         };
+        let mut machine = PageCache::new(config);
+        machine.set_write_back_zeroes(linux >= Linux::V7_3);
         Self {
-            machine: RefCell::new(PageCache::new(config)),
+            machine: RefCell::new(machine),
             unsent: RefCell::default(),
             permits: RefCell::default(),
         }
@@ -241,6 +243,21 @@ impl World {
     fn change(&self, change: &Change) {
         self.trace(format_args!("  client {change:?}"));
         self.client.borrow_mut().apply(change);
+    }
+
+    /// The first pass of a buffered write whose request has zeros. The mount must find out if a write-back has caused them.
+    pub(crate) async fn probe_write(&self, caller: Caller, access: Access, zeroed: &[u64]) {
+        let mut exposed = 0..0;
+        let postpone = |permit: Permit| {
+            exposed = permit.exposed.unwrap_or_default();
+            Outcome::Failed
+        };
+        let end = self.access(caller, access, postpone).await;
+        self.mark_if(!zeroed.is_empty(), Mark::RequestZeroed);
+        self.check(
+            (zeroed.iter()).all(|at| end.was_end_zeroed && exposed.contains(at)),
+            format_args!("a zeroed request went unnoticed: {zeroed:?}, exposed {exposed:?}"),
+        );
     }
 
     /// WRITE or FALLOCATE. Without a change, the client refuses it.

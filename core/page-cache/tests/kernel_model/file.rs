@@ -287,6 +287,14 @@ impl File {
         .await
     }
 
+    fn access(&self, write: &Write, range: Range<u64>) -> Access {
+        Access::Write {
+            range,
+            is_append: write.offset.is_none(),
+            is_direct: self.mode.writes_directly,
+        }
+    }
+
     /// Sends one part of a write that begins at `start`. Returns whether it has succeeded.
     async fn send(&self, write: &Write, start: u64, part: Range<u64>) -> bool {
         let data = write.data[index(part.start - start)..index(part.end - start)].to_vec();
@@ -295,11 +303,7 @@ impl File {
             None => Change::Append(data),
         };
         let succeeds = part.end - start <= write.quota;
-        let access = Access::Write {
-            range: part,
-            is_append: write.offset.is_none(),
-            is_direct: self.mode.writes_directly,
-        };
+        let access = self.access(write, part);
         self.world
             .serve_change(self.caller, access, succeeds.then_some(change))
             .await;
@@ -315,6 +319,7 @@ impl File {
         let mut done = range.start;
         while done < range.end {
             let (mut pages, mut end) = (Vec::new(), done);
+            let truncations = world.mapping.truncations.get();
             while end < range.end && (pages.len() as u64) < REQUEST_BYTES / PAGE_BYTES {
                 let page = world.grab_page(end).await;
                 let part = end..range.end.min(page.range().end);
@@ -333,6 +338,19 @@ impl File {
                 page.unlock();
             }
             world.await_write_back(&(done..end)).await;
+            // The request refers to the pages, which the mount reads later.
+            world.tasks.pause().await;
+            let is_zeroed = |at: &u64| {
+                let mut own = pages.iter().filter(|page| page.range().contains(at));
+                own.any(|page| page.byte(*at).get() == 0)
+            };
+            let zeroed = Vec::from_iter((done..end).filter(is_zeroed));
+            let is_truncated = world.mapping.truncations.get() > truncations;
+            world.exclude_if(is_truncated && !zeroed.is_empty(), Race::TruncatedRequest);
+            if !zeroed.is_empty() || (world.linux == Linux::V7_3 && world.tasks.one_in(8)) {
+                let access = self.access(write, done..end);
+                world.probe_write(self.caller, access, &zeroed).await;
+            }
             let succeeds = self.send(write, range.start, done..end).await;
             for page in pages {
                 page.is_uptodate.update(|it| it && succeeds);

@@ -69,7 +69,11 @@ fn run(workload: Workload, rare: &[Mark]) {
 fn locked_writers_see_a_local_file() {
     run(
         Workload::Locked,
-        &[Mark::AppendMisplaced, Mark::ParallelWrites],
+        &[
+            Mark::AppendMisplaced,
+            Mark::ParallelWrites,
+            Mark::RequestZeroed,
+        ],
     );
 }
 
@@ -78,6 +82,7 @@ fn unlocked_writers_keep_their_stripes() {
     run(
         Workload::Stripes,
         &[
+            Mark::RequestZeroed,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
             Mark::AppendMisplaced,
@@ -90,6 +95,21 @@ fn writes_beyond_the_end_zero_no_bytes_of_another_mount() {
     run(
         Workload::Growth,
         &[
+            Mark::RequestZeroed,
+            Mark::ShortReadLoweredSize,
+            Mark::RefreshIgnored,
+            Mark::AppendMisplaced,
+        ],
+    );
+}
+
+#[test]
+fn write_back_zeroes_no_bytes_that_extend_a_dirty_page() {
+    run(
+        Workload::DirtyEnd,
+        &[
+            Mark::InodeLocked,
+            Mark::ParallelWrites,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
             Mark::AppendMisplaced,
@@ -102,6 +122,7 @@ fn followers_read_what_was_appended() {
     run(
         Workload::Log,
         &[
+            Mark::RequestZeroed,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
             Mark::PageLaundered,
@@ -115,5 +136,5 @@ fn followers_read_what_was_appended() {
 
 #[test]
 fn the_kernel_converges_after_conflicts() {
-    run(Workload::Conflicts, &[]);
+    run(Workload::Conflicts, &[Mark::RequestZeroed]);
 }

@@ -27,6 +27,7 @@ marks! {
     RollbackIgnored,
     FillDuringRecall,
     ParallelWrites,
+    RequestZeroed,
 }
 
 /// A race inside the kernel that spoils one unlocked read of a growing file.
@@ -49,4 +50,6 @@ pub(crate) enum Race {
     OvertakenFallocate,
     /// A mapping stores beyond the end while another thread's write extends the file there.
     StoreDuringExtension,
+    /// A stat has changed the size. It truncates the cache without the inode's lock, and zeroes a write that has begun since.
+    TruncatedRequest,
 }

@@ -33,6 +33,8 @@ pub(crate) enum Workload {
     Stripes,
     /// The same with stripes of one byte at the end of the file, so that most writes leave a hole in a page.
     Growth,
+    /// One writer stores to the last page and then extends it, while bystanders write it back.
+    DirtyEnd,
     /// Writers append without a lock, and bystanders follow.
     Log,
     /// Writers make any change without a lock. Only the end is checked: the kernel agrees with the stored file.
@@ -200,6 +202,8 @@ impl Programs {
             let write =
                 |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
             let change = match (self.workload, tasks.draw(0..3)) {
+                // It only recalls the lease.
+                (Workload::DirtyEnd, _) => Change::Extend(0),
                 (Workload::Stripes | Workload::Growth, _) => write(self.stripe(0)),
                 (Workload::Locked | Workload::Conflicts, 0) => write(self.range()),
                 (Workload::Locked | Workload::Conflicts, 1) => Change::Truncate(self.range().start),
@@ -234,13 +238,16 @@ impl Programs {
             let opened_size = self.size();
             let file = self.open(thread, false).await;
             let steps = match self.workload {
-                Workload::Growth => 32,
+                Workload::Growth | Workload::DirtyEnd => 32,
                 _ if thread < WRITERS => 6,
                 _ => 16,
             };
             for _ in 0..tasks.draw(1..steps) {
                 tasks.pause().await;
                 match self.workload {
+                    Workload::DirtyEnd if thread == 1 => self.extend_dirty_end(&file).await,
+                    Workload::DirtyEnd if tasks.one_in(2) => self.world.flush_pages(&ALL).await,
+                    Workload::DirtyEnd => self.stand_by(&file, thread, opened_size).await,
                     _ if thread >= WRITERS => self.stand_by(&file, thread, opened_size).await,
                     Workload::Locked | Workload::Conflicts => {
                         self.use_whole_file(&file, thread).await
@@ -253,6 +260,16 @@ impl Programs {
             }
             file.close().await;
         }
+    }
+
+    async fn extend_dirty_end(&self, file: &File) {
+        let size = self.size();
+        if size > 0 {
+            self.use_range(file, size - 1..size).await;
+        }
+        let (size, length) = (self.size(), self.length());
+        self.write(file, Some(size), length).await;
+        self.check_read(file, size..size + length).await;
     }
 
     fn read_call(&self) -> ReadCall {
@@ -457,7 +474,9 @@ impl Programs {
             Workload::Log => {
                 found.len() == expected.len() && self.records.borrow().iter().all(is_in_order)
             }
-            Workload::Locked | Workload::Stripes | Workload::Growth => found == expected,
+            Workload::Locked | Workload::Stripes | Workload::Growth | Workload::DirtyEnd => {
+                found == expected
+            }
             Workload::Conflicts => true,
         };
         self.world.check(
