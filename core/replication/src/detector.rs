@@ -284,7 +284,9 @@ impl Detector {
         report.fitness = self.condition.fitness;
         report.disk_now = self.disk_wait(now).max(last_sync);
         report.disk = self.disk.longest(now).max(report.disk_now);
-        report.response = self.links.longest_own_delay(now).max(timers);
+        // A node that has just started takes any round trip for its distance, but must not seem faster than its peers.
+        let distance = self.links.shortest_round_trip(now) / (OUTLIER_RATIO - 1);
+        report.response = self.links.longest_own_delay(now).max(timers).max(distance);
         report.delays_links = timers >= RESPONSE_LATE || self.links.are_mostly_late(now);
         report.is_busy = self.is_busy(now);
         report.is_loaded = now < self.loaded_until;

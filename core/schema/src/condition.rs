@@ -70,7 +70,8 @@ pub struct PeerReport {
     pub disk: Duration,
     /// The time of its latest log write, or the wait for its disks now if that is longer.
     pub disk_now: Duration,
-    /// The longest recent delay of its executor, and of the links that no peer is to blame for.
+    /// The longest recent delay of its executor, and of the links that no peer is to blame for. At least a third of its
+    /// shortest round trip.
     pub response: Duration,
     /// Its executor or most of its links were late, so a late link to it is its own fault.
     pub delays_links: bool,

@@ -149,6 +149,14 @@ impl PeerLinks {
         least.unwrap_or_default()
     }
 
+    /// The current round trip of its best link.
+    pub(super) fn shortest_round_trip(&self, now: Instant) -> Duration {
+        let peers = self.0.values();
+        let measured = peers.filter(|it| it.is_measured && it.report(now).is_some());
+        let known = measured.filter(|it| it.baseline.is_some());
+        known.map(|it| it.latest[0]).min().unwrap_or_default()
+    }
+
     pub(super) fn longest_own_delay(&self, now: Instant) -> Duration {
         let delays = self.own(now).map(|(_, delays)| delays.longest(now));
         delays.max().unwrap_or_default()
