@@ -520,10 +520,12 @@ impl Filesystem for Adapter {
         datasync: bool,
         reply: ReplyEmpty,
     ) {
+        let ino = self.cx.numbers.ino(ino);
+        self.cx.pages.handle(ino, Event::Synced);
         self.cx.empty(
             request,
             Call::Sync {
-                ino: self.cx.numbers.ino(ino),
+                ino,
                 handle: Some(handle(fh)),
                 data_only: datasync,
             },

@@ -248,8 +248,12 @@ impl<T> Inode<T> {
             Event::Report(caller, report, token) => self.report(cx, caller, report, token),
             Event::Purge => self.purge.request(),
             Event::PurgeAcknowledged => self.purge.acknowledge(),
-            Event::Stalled(job) if self.pages.is_tail_written_back(job) => {}
-            Event::Stalled(job) => self.on_repaired(job, false),
+            Event::Synced => self.was_end_zeroed = false,
+            Event::Stalled(job) => {
+                if self.pages.on_stalled(job) {
+                    self.on_repaired(job, false);
+                }
+            }
             Event::Dropped(job) => {
                 self.pages.finish(job, self.may_have_copies(cx));
                 self.purge.on_dropped(job);

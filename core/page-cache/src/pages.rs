@@ -15,14 +15,22 @@ const READERS_MAX: usize = 64;
 /// Beyond this many masks of dropped pages, the oldest are forgotten.
 const COPIES_MAX: usize = 1024;
 
+/// What an invalidation has revealed about the last page of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TailState {
+    /// It is being written back, so the write does not have it locked.
+    WrittenBack,
+    /// The write has it locked, so it is not valid.
+    Locked,
+}
+
 /// A running invalidation.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
     pub(crate) ranges: Ranges,
     /// See [`Action::DropPages`].
     pub(crate) tail: Option<Range<u64>>,
-    /// That page has been written back, so no write has it locked.
-    pub(crate) is_tail_written_back: bool,
+    pub(crate) tail_state: Option<TailState>,
     /// The bytes that are stale in pages that it has yet to drop.
     pub(crate) masks: Vec<Mask>,
     /// The pages are current, so that no reply waits for it.
@@ -222,16 +230,47 @@ impl Pages {
         self.limit_copies();
     }
 
+    /// Masks the stale bytes in the copies of pages that are gone already.
+    pub(crate) fn mask_copies(&mut self, stale: &Mask) {
+        let mut pages = Ranges::default();
+        for copy in &self.copies {
+            pages.insert(intersection(&self.covering(&copy.range), &stale.range));
+        }
+        self.ranges().for_each(|cached| pages.remove(cached));
+        let condition = stale.condition;
+        let masks = pages.iter().cloned().map(|range| Mask { range, condition });
+        self.copies.extend(masks);
+        self.limit_copies();
+    }
+
     /// A job that waits for this write-back looks stalled, but ends without a write's reply.
     pub(crate) fn on_writing_back(&mut self, bytes: &Range<u64>) {
         for (_, job) in &mut self.jobs {
-            job.is_tail_written_back |= job.tail.iter().any(|tail| overlap(tail, bytes));
+            if job.tail.iter().any(|tail| overlap(tail, bytes)) {
+                job.tail_state = Some(TailState::WrittenBack);
+            }
         }
     }
 
-    pub(crate) fn is_tail_written_back(&self, id: JobId) -> bool {
-        let mut jobs = self.jobs.iter();
-        jobs.any(|(own, job)| *own == id && job.is_tail_written_back)
+    /// Returns whether the job waits for a write's reply.
+    pub(crate) fn on_stalled(&mut self, id: JobId) -> bool {
+        let mut own = self.jobs.iter_mut().filter(|(own, _)| *own == id);
+        own.all(|(_, job)| *job.tail_state.get_or_insert(TailState::Locked) == TailState::Locked)
+    }
+
+    /// As [`Self::may_cache`], without the pages that are being dropped.
+    pub(crate) fn is_kept(&self, bytes: &Range<u64>) -> bool {
+        self.cached.overlaps(&self.covering(bytes))
+    }
+
+    /// As [`Self::may_cache`], without the pages that a write was found to have locked.
+    pub(crate) fn may_be_valid(&self, bytes: &Range<u64>) -> bool {
+        let pages = self.covering(bytes);
+        self.is_kept(bytes)
+            || self.jobs.iter().any(|(_, job)| {
+                let tail = (job.tail.iter()).filter(|_| job.tail_state != Some(TailState::Locked));
+                job.ranges.iter().chain(tail).any(|it| overlap(it, &pages))
+            })
     }
 
     /// The kernel has waited for the write-back of these pages.

@@ -164,6 +164,8 @@ impl Report {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<T> {
+    /// FSYNC has arrived. Its caller holds the inode's lock, and has waited for all write-back.
+    Synced,
     /// The kernel is about to receive a handle.
     Opened {
         /// The new handle.

@@ -102,7 +102,11 @@ impl<T> PageCache<T> {
                 self.closed.remove(&ino);
                 Vec::new()
             }
-            Event::Released(_) | Event::InodeUnlocked | Event::Polled | Event::Tick => Vec::new(),
+            Event::Released(_)
+            | Event::Synced
+            | Event::InodeUnlocked
+            | Event::Polled
+            | Event::Tick => Vec::new(),
             event => {
                 let content = content();
                 self.activate(now, ino, content);

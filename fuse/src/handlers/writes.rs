@@ -95,7 +95,7 @@ impl Write {
         let call = WriteCall {
             tid: self.caller.tid,
             inode: self.cx.numbers.number(self.ino).0,
-            append_offset: self.is_append().then_some(self.offset),
+            is_append: self.is_append(),
         };
         let (received, offset) = (self.data.slice(indices.clone()), exposed.start);
         let original = move || call.original(offset, &received);

@@ -26,14 +26,13 @@ pub(crate) struct WriteCall {
     pub(crate) tid: u32,
     /// The file's st_ino.
     pub(crate) inode: u64,
-    /// Where the kernel has put an append.
-    pub(crate) append_offset: Option<u64>,
+    pub(crate) is_append: bool,
 }
 
 impl WriteCall {
     /// The caller's bytes for this file offset. They must match those that were `received` as anything but zero.
     ///
-    /// It fails for splice(2) and asynchronous I/O, and without the right to trace the thread.
+    /// It fails for appends, splice(2) and asynchronous I/O, and without the right to trace the thread.
     pub(crate) fn original(&self, offset: u64, received: &[u8]) -> io::Result<Vec<u8>> {
         let Some(Syscall::Blocked {
             syscall_number,
@@ -55,10 +54,14 @@ impl WriteCall {
     fn read(
         &self,
         call: libc::c_long,
-        [descriptor, address, count, position, ..]: [u64; 6],
+        [descriptor, address, count, position, _, flags]: [u64; 6],
         offset: u64,
         length: usize,
     ) -> io::Result<Vec<u8>> {
+        let append = u64::from(libc::RWF_APPEND.cast_unsigned());
+        if self.is_append || (call == libc::SYS_pwritev2 && flags & append != 0) {
+            return Err(io::Error::other("the start of an append is unknown"));
+        }
         let position = match call {
             libc::SYS_write | libc::SYS_writev => None,
             // With -1, pwritev2(2) uses the descriptor's position.
@@ -69,7 +72,7 @@ impl WriteCall {
         };
         let current = self.position_of(descriptor);
         let current = current.ok_or_else(|| io::Error::other("it writes to another file"))?;
-        let start = self.append_offset.or(position).unwrap_or(current);
+        let start = position.unwrap_or(current);
         let memory = File::open(format!("/proc/{}/mem", self.tid))?;
         let segments = match call {
             libc::SYS_write | libc::SYS_pwrite64 => vec![(address, count)],
@@ -137,7 +140,7 @@ mod tests {
         let mut call = WriteCall {
             tid: std::process::id(),
             inode: file.metadata().unwrap().ino(),
-            append_offset: None,
+            is_append: false,
         };
         let descriptor = u64::try_from(file.as_raw_fd()).unwrap();
         if call.position_of(descriptor).is_none() {
@@ -164,10 +167,12 @@ mod tests {
         ] {
             assert_eq!(read(&call, number, arguments, offset).as_deref(), expected);
         }
-        call.append_offset = Some(50);
-        let append = |call: &WriteCall| read(call, libc::SYS_pwrite64, [address, 8, 0], 50);
-        assert_eq!(append(&call).as_deref(), Some("abcd"));
-        call.inode += 1;
-        assert_eq!(append(&call), None);
+        let append = u64::from(libc::RWF_APPEND.cast_unsigned());
+        let arguments = [descriptor, vector, 3, 0, 0, append];
+        assert!(call.read(libc::SYS_pwritev2, arguments, 0, 4).is_err());
+        call.is_append = true;
+        assert_eq!(read(&call, libc::SYS_write, [address, 8, 0], 10), None);
+        (call.is_append, call.inode) = (false, call.inode + 1);
+        assert_eq!(read(&call, libc::SYS_write, [address, 8, 0], 10), None);
     }
 }

@@ -12,7 +12,7 @@ use crate::pages::Job;
 use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
 use crate::purge::SLOT_TIME;
 use crate::ranges::intersection;
-use crate::size::Effect;
+use crate::size::{Bounds, Effect};
 use crate::stale::stale_bytes;
 use crate::waiter::{Lock, Needs, Then};
 
@@ -109,6 +109,7 @@ impl<T> Inode<T> {
                     .then(|| Mask::always(self.file_size()..u64::MAX));
                 permit.masks.extend(end);
                 self.check_write_back(range, &permit);
+                self.drop_zeroed_page(cx, range.end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
                 let (size, end) = (self.file_size(), &mut self.outdated_end);
@@ -136,11 +137,15 @@ impl<T> Inode<T> {
         else {
             return None;
         };
-        let kernel = self.size.settled();
+        let kernel = match self.size.settled() {
+            // The file was inherited.
+            Bounds { high: u64::MAX, .. } => Bounds::exactly(self.file_size()),
+            known => known,
+        };
         let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
         let is_exposed = cx.write_back_zeroes
             && !bytes.is_empty()
-            && (self.was_end_zeroed || self.may_be_dirty(&bytes))
+            && (self.was_end_zeroed || (self.can_dirty() && self.pages.may_be_valid(&bytes)))
             && !planted!("extension_exposed_to_write_back");
         is_exposed.then_some(bytes)
     }
@@ -179,6 +184,13 @@ impl<T> Inode<T> {
                 let low = self.size.settled().low;
                 if bytes.is_some_and(|bytes| bytes > 0 && range.start + bytes > low) {
                     (needs.size, self.outdated_end) = (Some(size), Some(low));
+                }
+                // A local write raises that size only when it returns, and a write-back until then would zero its bytes.
+                if cx.write_back_zeroes
+                    && self.can_dirty()
+                    && bytes.is_some_and(|it| it > 0 && range.start + it > self.size.visible())
+                {
+                    needs.size = Some(size);
                 }
                 // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
                 needs.lowering = bytes.is_some_and(|bytes| range.start + bytes < range.end)

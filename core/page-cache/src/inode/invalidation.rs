@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{Context, Inode};
-use crate::mask::Mask;
+use crate::mask::{Condition, Mask};
 use crate::pages::Job;
 use crate::port::{Access, Action, Content, JobId};
 use crate::purge::{Progress, Step};
@@ -79,6 +79,28 @@ impl<T> Inode<T> {
         }
     }
 
+    /// A write-back ends at the kernel's size. If the file is longer, it has zeroed the other bytes of that page.
+    pub(super) fn drop_zeroed_page(&mut self, cx: &mut Context<'_, T>, end: u64) {
+        let range = end..self.file_size().min(self.pages.round_up(end));
+        if !cx.write_back_zeroes || range.is_empty() || !self.pages.is_kept(&range) {
+            return;
+        }
+        let job = Job {
+            ranges: Ranges::of(self.pages.around(end)),
+            masks: alloc::vec![Mask {
+                range,
+                condition: Condition::Zeroed,
+            }],
+            ..Job::default()
+        };
+        let job = self.start_repair(cx, job);
+        for waiter in &mut self.waiters {
+            if matches!(waiter.then, Then::Apply(Effect::GuardedExtend, _)) {
+                waiter.needs.jobs.extend(job);
+            }
+        }
+    }
+
     /// Drops the pages whose `stale` bytes a change has made wrong.
     pub(super) fn repair(
         &mut self,
@@ -92,6 +114,7 @@ impl<T> Inode<T> {
             ..Job::default()
         };
         for mask in &stale {
+            self.pages.mask_copies(mask);
             let cached = self.pages.cached(&self.pages.covering(&mask.range));
             cached.iter().for_each(|it| job.ranges.insert(it.clone()));
         }
@@ -102,6 +125,13 @@ impl<T> Inode<T> {
                 is_direct: false,
                 ..
             } => {
+                // This spares the following appends an invalidation each, if all pages count as cached.
+                if cx.write_back_zeroes && range.end > self.file_size() {
+                    let beyond = self
+                        .pages
+                        .cached(&(self.pages.round_down(range.end)..u64::MAX));
+                    beyond.iter().for_each(|it| job.ranges.insert(it.clone()));
+                }
                 let tail = self.pages.tail(range);
                 job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
                 job.ranges.remove(&tail);

@@ -33,7 +33,7 @@ pub(crate) enum Workload {
     Stripes,
     /// The same with stripes of one byte at the end of the file, so that most writes leave a hole in a page.
     Growth,
-    /// One writer stores to the last page and then extends it, while bystanders write it back.
+    /// Two writers store to the last page, and one extends it, while bystanders write it back.
     DirtyEnd,
     /// Writers append without a lock, and bystanders follow.
     Log,
@@ -246,6 +246,7 @@ impl Programs {
                 tasks.pause().await;
                 match self.workload {
                     Workload::DirtyEnd if thread == 1 => self.extend_dirty_end(&file).await,
+                    Workload::DirtyEnd if thread == 2 => self.use_last_byte(&file, 1).await,
                     Workload::DirtyEnd if tasks.one_in(2) => self.world.flush_pages(&ALL).await,
                     Workload::DirtyEnd => self.stand_by(&file, thread, opened_size).await,
                     _ if thread >= WRITERS => self.stand_by(&file, thread, opened_size).await,
@@ -262,14 +263,19 @@ impl Programs {
         }
     }
 
-    async fn extend_dirty_end(&self, file: &File) {
-        let size = self.size();
-        if size > 0 {
-            self.use_range(file, size - 1..size).await;
+    /// Uses the last even or odd byte, without a stat.
+    async fn use_last_byte(&self, file: &File, parity: u64) {
+        if let Some(at) = (0..self.size()).rfind(|at| at % 2 == parity) {
+            self.use_range(file, at..at + 1).await;
         }
+    }
+
+    async fn extend_dirty_end(&self, file: &File) {
+        self.use_last_byte(file, 0).await;
         let (size, length) = (self.size(), self.length());
         self.write(file, Some(size), length).await;
-        self.check_read(file, size..size + length).await;
+        let first = size.next_multiple_of(2);
+        self.check_read(file, first..first + 1).await;
     }
 
     fn read_call(&self) -> ReadCall {
