@@ -149,12 +149,11 @@ impl PeerLinks {
         least.unwrap_or_default()
     }
 
-    /// The current round trip of its best link.
+    /// The usual round trip of its best link. It counts as long until a link has been measured.
     pub(super) fn shortest_round_trip(&self, now: Instant) -> Duration {
-        let peers = self.0.values();
-        let measured = peers.filter(|it| it.is_measured && it.report(now).is_some());
-        let known = measured.filter(|it| it.baseline.is_some());
-        known.map(|it| it.latest[0]).min().unwrap_or_default()
+        let responding = self.0.values().filter(|it| it.report(now).is_some());
+        let usual = responding.filter_map(|it| it.baseline?.1.into_iter().min());
+        usual.min().unwrap_or(BASELINE_PERIOD)
     }
 
     pub(super) fn longest_own_delay(&self, now: Instant) -> Duration {

@@ -213,13 +213,17 @@ fn a_distant_node_is_healthy_and_a_new_distance_becomes_the_norm() {
 
 #[test]
 fn a_node_that_starts_while_all_links_are_slow_makes_no_outliers() {
-    let mut world = World::warm(0, DiskWork::Log);
-    for link in [(0, 1), (0, 2), (1, 2)] {
-        world.set_link(link, 0, millis(300));
+    for before in [0, 5000] {
+        let mut world = World::warm(0, DiskWork::Log);
+        for link in [(0, 1), (0, 2), (1, 2)] {
+            world.set_link(link, 0, millis(300));
+        }
+        world.run(millis(before));
+        (world.nodes[2], world.began[2]) = (Detector::new(world.now), None);
+        world.probes.retain(|(_, from, _)| *from != 2);
+        world.run(millis(30_000));
+        assert_eq!(world.worst, [Healthy; 3], "after {before} ms");
     }
-    (world.nodes[2], world.began[2]) = (Detector::new(world.now), None);
-    world.run(millis(30_000));
-    assert_eq!(world.worst, [Healthy; 3]);
 }
 
 #[test]
