@@ -150,6 +150,27 @@ impl<T> Inode<T> {
         is_exposed.then_some(bytes)
     }
 
+    /// Adds what must happen before the kernel receives `bytes` of the pages in `range`.
+    fn prepare_fill(
+        &mut self,
+        cx: &Context<'_, T>,
+        range: &Range<u64>,
+        bytes: u64,
+        needs: &mut Needs,
+    ) {
+        let (end, low) = (range.start + bytes, self.size.settled().low);
+        // The kernel would zero the bytes beyond its size, or omit them from a write-back.
+        if bytes > 0 && end > low {
+            (needs.size, self.outdated_end) = (Some(self.file_size()), Some(low));
+        }
+        // A local write raises that size only when it returns, and a write-back until then would zero its bytes.
+        if bytes > 0 && end > self.size.visible() && cx.write_back_zeroes && self.can_dirty() {
+            needs.size = Some(self.file_size());
+        }
+        // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
+        needs.lowering = end < range.end && self.is_too_large() && !self.size.is_lowering();
+    }
+
     pub(super) fn finish(
         &mut self,
         cx: &mut Context<'_, T>,
@@ -180,22 +201,9 @@ impl<T> Inode<T> {
         }
         let then = match &entry.access {
             Access::Fill(range) => {
-                // The kernel would zero the bytes beyond its size, or omit them from a write-back.
-                let low = self.size.settled().low;
-                if bytes.is_some_and(|bytes| bytes > 0 && range.start + bytes > low) {
-                    (needs.size, self.outdated_end) = (Some(size), Some(low));
+                if let Some(bytes) = bytes {
+                    self.prepare_fill(cx, range, bytes, &mut needs);
                 }
-                // A local write raises that size only when it returns, and a write-back until then would zero its bytes.
-                if cx.write_back_zeroes
-                    && self.can_dirty()
-                    && bytes.is_some_and(|it| it > 0 && range.start + it > self.size.visible())
-                {
-                    needs.size = Some(size);
-                }
-                // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
-                needs.lowering = bytes.is_some_and(|bytes| range.start + bytes < range.end)
-                    && self.is_too_large()
-                    && !self.size.is_lowering();
                 self.accesses.start(entry);
                 Then::Fill(id, bytes)
             }
