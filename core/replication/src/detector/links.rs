@@ -149,11 +149,20 @@ impl PeerLinks {
         least.unwrap_or_default()
     }
 
-    /// The usual round trip of its best link. It counts as long until a link has been measured.
+    /// The round trip of its best link. It counts as long until a link has been measured.
     pub(super) fn shortest_round_trip(&self, now: Instant) -> Duration {
-        let responding = self.0.values().filter(|it| it.report(now).is_some());
-        let usual = responding.filter_map(|it| it.baseline?.1.into_iter().min());
-        usual.min().unwrap_or(BASELINE_PERIOD)
+        let responding = || self.0.values().filter(|it| it.report(now).is_some());
+        // The latest round trip to a sole peer includes that peer's own delay.
+        let is_sole = responding().count() == 1;
+        let round_trip = |peer: &Peer| {
+            let (_, [current, previous]) = peer.baseline?;
+            Some(match is_sole {
+                true => current.min(previous),
+                false => peer.latest[0],
+            })
+        };
+        let shortest = responding().filter_map(round_trip).min();
+        shortest.unwrap_or(BASELINE_PERIOD)
     }
 
     pub(super) fn longest_own_delay(&self, now: Instant) -> Duration {

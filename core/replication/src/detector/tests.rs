@@ -227,6 +227,29 @@ fn a_node_that_starts_while_all_links_are_slow_makes_no_outliers() {
 }
 
 #[test]
+fn a_link_that_is_first_measured_while_all_are_slow_makes_no_outliers() {
+    let mut world = World::new(0, DiskWork::Log);
+    world.set_link((1, 2), 0, millis(300));
+    world.run(millis(2000));
+    for link in [(0, 1), (0, 2)] {
+        world.set_link(link, 0, millis(300));
+    }
+    world.run(millis(30_000));
+    assert_eq!(world.worst, [Healthy; 3]);
+}
+
+#[test]
+fn a_starved_node_is_an_outlier_beside_a_sole_peer() {
+    let mut world = World::new(0, DiskWork::Log);
+    for link in [(0, 1), (0, 2)] {
+        world.set_link(link, 0, millis(3_600_000));
+    }
+    world.run(millis(2000));
+    world.timer_lateness[2] = millis(300);
+    assert_eq!(world.run(millis(30_000))[1..], [Healthy, Slow]);
+}
+
+#[test]
 fn bulk_data_excuses_a_queue_but_no_loss() {
     for (percent, queue, verdict) in [(0, millis(400), Healthy), (40, Duration::ZERO, Slow)] {
         let mut world = World::warm(0, DiskWork::Log);

@@ -86,8 +86,7 @@ impl<R: Runtime> FailureMonitor<R> {
 
     fn send_probes(&mut self) {
         let (now, me) = (self.context.runtime().now().mono, self.context.identity());
-        // A new voter's peers probe it at once, and compare themselves with its figures.
-        if now >= self.peers.1 || self.peers.0.is_empty() {
+        if now >= self.peers.1 {
             let groups = self.groups.awake_and([]);
             let voters = groups.iter().flat_map(|it| self.other_voters(it.replica()));
             let mut peers = Vec::from_iter(SortedSet::from_iter(voters));
