@@ -3,7 +3,7 @@ binary=$1 w=$3 one=$4 two=$5
 cd "$2"
 ok() { echo "ok $*"; }
 until_said() { # until_said WORD LOG
-  for _ in $(seq 300); do grep -q "^$1 " "$2" && return; sleep 0.1; done; echo "no $1 in $2:"; cat "$2"; exit 1
+  for _ in $(seq 300); do grep -qs "^$1 " "$2" && return; sleep 0.1; done; echo "no $1 in $2:"; cat "$2"; exit 1
 }
 gone() { # gone PID SECONDS: it ends by itself
   for _ in $(seq $(($2 * 10))); do
@@ -28,8 +28,8 @@ env --default-signal=HUP "$binary" up m --data d --nodes 3 >up.log 2>&1 & up=$!
 until_said mounted up.log; echo kept >m/kept
 kill -HUP $up; gone $up 60; unmounted m; ok a closed terminal unmounts
 fails 2 "--nodes 3" "$binary" up m --data d; ok no node is left out
-(trap '' HUP; exec "$binary" up m --data d --nodes 3) >up.log 2>&1 & up=$!
-until_said mounted up.log; kill -HUP $up; [ "$(cat m/kept)" = kept ]; ok nohup is heeded
+(trap '' HUP; exec "$binary" up m --data d --nodes 3) >nohup.log 2>&1 & up=$!
+until_said mounted nohup.log; kill -HUP $up; [ "$(cat m/kept)" = kept ]; ok nohup is heeded
 kill $up; gone $up 60; unmounted m; ok SIGTERM unmounts
 
 printf 'listen = "%s"\nwaypoint = "%s"\ndata = "of-node"\n' "$w" "$w" >all.toml
@@ -40,9 +40,9 @@ sed -i "s/^listen.*/listen = \"$one\"/" all.toml
 until_said ready node.log; ok a file may bring all flags
 "$binary" node --config all.toml --data d2 --listen "$two" --mount m >second.log 2>&1 & second=$!
 until_said ready second.log; kill $second; gone $second 60; unmounted m; ok a signal between ready and mounted counts
-"$binary" node --config all.toml --data d2 --listen "$two" --mount m >second.log 2>&1 & second=$!
-until_said mounted second.log; "$binary" umount m
-until grep -q "the node keeps running" second.log; do sleep 0.1; done; kill $second; gone $second 60; ok a node outlives its mount
+"$binary" node --config all.toml --data d2 --listen "$two" --mount m >third.log 2>&1 & second=$!
+until_said mounted third.log; "$binary" umount m
+until grep -q "the node keeps running" third.log; do sleep 0.1; done; kill $second; gone $second 60; ok a node outlives its mount
 "$binary" mount --config all.toml n >n.log 2>&1 & mount=$!
 until_said mounted n.log; head -c 40000000 /dev/urandom >written; cp written n/written
 "$binary" umount n; kill -KILL $mount || true
