@@ -248,7 +248,7 @@ impl<T> Inode<T> {
             Event::Report(caller, report, token) => self.report(cx, caller, report, token),
             Event::Purge => self.purge.request(),
             Event::PurgeAcknowledged => self.purge.acknowledge(),
-            Event::Synced => self.was_end_zeroed = false,
+            Event::Synced => self.was_end_zeroed &= self.size.is_refreshing(),
             Event::Stalled(job) => {
                 if self.pages.on_stalled(job) {
                     self.on_repaired(job, false);

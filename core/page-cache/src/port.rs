@@ -255,7 +255,7 @@ pub struct Permit {
     /// At the start of a buffered write: its bytes that extend a page which a mapping may have dirtied. A write-back zeroes
     /// them in the cache, and also in the request if the mount has not read that yet. The page is dropped before the reply.
     pub exposed: Option<Range<u64>>,
-    /// At the end of a buffered write: the last page has been written back since the end of the previous one.
+    /// At the end of a buffered write: the last page has been written back or truncated since the end of the previous one.
     pub was_end_zeroed: bool,
     pub(crate) masks: Vec<Mask>,
 }
