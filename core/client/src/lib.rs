@@ -289,6 +289,11 @@ impl Client {
         self.parts.env.links.observe(now.mono, sample);
     }
 
+    /// Takes the part of a connection's [`LinkSample::transferred`] that came from the node.
+    pub fn observe_download(&mut self, now: Now, node: NodeId, received: u64) {
+        (self.parts.env.links).observe_download(now.mono, node, received);
+    }
+
     /// Describes the process behind the [`Input::Call`] with this ID, which must follow.
     pub fn set_context(&mut self, id: CallId, context: CallContext) {
         if context != CallContext::default() {

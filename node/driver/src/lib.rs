@@ -490,8 +490,10 @@ impl<R: Runtime> Driver<R> {
         let local = self.access.links().local_nodes();
         self.inner.lock().client.set_local_nodes(local);
         let now = self.access.runtime().now();
-        for sample in link_samples(&self.access) {
-            self.inner.lock().client.observe_link(now, sample);
+        for (sample, received) in link_samples(&self.access) {
+            let client = &mut self.inner.lock().client;
+            client.observe_link(now, sample);
+            client.observe_download(now, sample.node, received);
         }
     }
 

@@ -127,6 +127,8 @@ pub struct Conn {
     level: Option<Level>,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
     transferred: AtomicU64,
+    /// The part of `transferred` that came from the peer.
+    received: AtomicU64,
     writer: Notify,
     watchdog: Notify,
     next: AtomicU64,
@@ -206,6 +208,7 @@ impl Conn {
             level,
             clock: Box::new(move || clock.now().mono),
             transferred: AtomicU64::new(0),
+            received: AtomicU64::new(0),
             writer: Notify::default(),
             watchdog: Notify::default(),
             next: AtomicU64::new(1),
@@ -293,6 +296,12 @@ impl Conn {
                 ..LinkStats::default()
             },
         }
+    }
+
+    /// The bulk bytes received so far.
+    #[must_use]
+    pub fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
     }
 
     /// The bytes that a new frame of this channel would wait for.
@@ -595,6 +604,11 @@ impl Conn {
         self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    fn count_received(&self, bytes: usize) {
+        self.count(bytes);
+        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     async fn receive_frames(
         self: Arc<Self>,
         mut receiver: impl FrameReceiver,
@@ -635,12 +649,12 @@ impl Conn {
         frame: Frame,
         fragments: &mut Reassembler,
     ) -> Result<Option<(Message, Bytes)>, DecodeError> {
-        self.count(self.unfragmented_bulk(&frame));
+        self.count_received(self.unfragmented_bulk(&frame));
         let whole = match Message::of(frame)? {
             (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
             (Message::Ping, _) => None,
             (Message::Fragment(fragment), bytes) => {
-                self.count(bytes.len());
+                self.count_received(bytes.len());
                 fragments.push(fragment, bytes)?
             }
             other => return Ok(Some(other)),

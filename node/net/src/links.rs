@@ -300,6 +300,17 @@ impl<R: Runtime> Links<R> {
         self.all_stats().iter().map(|link| link.transferred).sum()
     }
 
+    /// Bulk bytes received over the current connections to `node`, or else to all nodes.
+    #[must_use]
+    pub fn received(&self, node: Option<NodeId>) -> u64 {
+        let peers = self.inner.peers.lock();
+        let total = |peer: &PeerLink| peer.conns.iter().map(|conn| conn.received()).sum::<u64>();
+        match node {
+            Some(node) => peers.get(&node).map_or(0, total),
+            None => peers.values().map(total).sum(),
+        }
+    }
+
     /// The longest round trip to a connected node. Many requests need it, so with many connections it is cached briefly.
     #[must_use]
     pub fn round_trip(&self) -> Duration {

@@ -307,8 +307,8 @@ fn all_data_disks_hang() {
     is_reported(GrayFault::SlowDataDisk(HANGS));
 }
 
+/// The mounts' writes go on, and must not count as progress of their reads.
 #[test]
-#[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_disks_hang_in_reads() {
     is_reported(GrayFault::SlowReads(HANGS));
 }

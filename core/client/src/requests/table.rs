@@ -331,7 +331,12 @@ impl Requests {
             for flight in messages.filter_map(|message| self.flights.get(message)) {
                 // A leader without a quorum receives bytes too.
                 let confirmed = self.probes.last_confirmed(flight.group);
-                last = last.max(confirmed.min(env.links.last_transfer(flight.node)));
+                // A read does not queue behind uploads, so those must not hide that it is stuck.
+                let moved = match pending.slotted || !pending.payload.is_empty() {
+                    true => env.links.last_transfer(flight.node),
+                    false => env.links.last_download(flight.node),
+                };
+                last = last.max(confirmed.min(moved));
             }
         }
         last
