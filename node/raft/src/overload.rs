@@ -1,4 +1,4 @@
-//! Ends a follower's append stream when too many payloads wait for its disk.
+//! Ends a follower's append stream when too many payloads wait for its disk, in memory or in the log.
 //!
 //! A leader limits only each stream, and a quorum does not wait for the slowest disk. The accepted appends are still
 //! acknowledged before the refusal, so the leader resumes after them.
@@ -31,7 +31,8 @@ pub(crate) fn until_overloaded<R: Runtime>(
     let accepted = stream::unfold(state, move |(mut appends, log, is_overloaded)| async move {
         let append = appends.next().await?;
         let bytes: usize = append.0.entries.iter().map(entry_bytes).sum();
-        if bytes < EXTENT_PAYLOAD_BYTES_MIN || log.may_stage(group) {
+        let fits_memory = bytes < EXTENT_PAYLOAD_BYTES_MIN || log.may_stage(group);
+        if fits_memory && (append.0.entries.is_empty() || !log.is_clogged_by(group)) {
             return Some((append, (appends, log, is_overloaded)));
         }
         tracing::info!(%group, "too much data waits for the disk; refusing appends");

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use polyfs_access::status::{self, ClusterView};
 use polyfs_model::availability::{Kind, Record};
 use polyfs_net::Runtime as _;
@@ -196,7 +197,11 @@ impl Scenario {
         );
         let process = (self.bed).start_process(&self.bed.guests()[host], Principal::Cluster);
         self.processes.borrow_mut().push(process.clone());
-        (process.run(move |access| load::start_reader(access, host, record, ino))).await;
+        let started = process.run(move |access| load::start_reader(access, host, record, ino));
+        let limit = self.bed.world().sleep(Duration::from_secs(60));
+        if let Either::Right(_) = select(Box::pin(started), Box::pin(limit)).await {
+            self.violation("a new mount does not start".to_owned());
+        }
     }
 
     /// Gives the mounts `--timeout never`.

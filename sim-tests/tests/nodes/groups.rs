@@ -21,7 +21,7 @@ use polyfs_schema::request::{
 };
 use polyfs_store::memory::Rng;
 
-use crate::nodes::support::cluster::{Cluster, leave_free, name};
+use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{each, once, sample, time};
 
@@ -375,6 +375,33 @@ fn a_group_that_waits_for_space_blocks_no_other() {
             assert!(node.status().log_stalled, "all wait");
         }
         for sequence in 2..20 {
+            let name = sequence.to_string();
+            let made = cluster.order(META, sequence, make(name.as_bytes()), Bytes::new());
+            let made = time::timeout(Duration::from_secs(10), made).await;
+            assert!(matches!(made, Ok(Answer::Meta(Ok(_)))), "{made:?}");
+        }
+    });
+}
+
+/// Small payloads need no extent, so only their application waits for space.
+#[test]
+fn small_writes_do_not_fill_the_log_of_a_full_follower() {
+    once(async || {
+        let mut log = store_config().log;
+        log.segments_initial = 4;
+        let mut cluster = Cluster::masterless_with_log(83, log).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.create_region(META, Space::Meta).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
+        let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        leave_free(&cluster.dirs[&full], 64 << 10);
+        for key in 1..600 {
+            cluster.put(key, 1, vec![9; 32 << 10].into()).await;
+        }
+        time::sleep(Duration::from_secs(2)).await;
+        assert!(cluster.nodes[&full].status().log_stalled, "it is not full");
+        cluster.kill(other).await;
+        for sequence in 1..20 {
             let name = sequence.to_string();
             let made = cluster.order(META, sequence, make(name.as_bytes()), Bytes::new());
             let made = time::timeout(Duration::from_secs(10), made).await;

@@ -109,6 +109,12 @@ impl LogIndex {
         (all.collect(), self.segment_bytes / 32)
     }
 
+    /// How many bytes of entries may stay on a full disk: half of what [`Self::plan_carry`] copies there.
+    #[must_use]
+    pub const fn unpurgeable_bytes_max(&self) -> u64 {
+        self.segment_bytes / 4
+    }
+
     /// The extents of a group's entries from an index on.
     pub fn extents_of(&self, group: GroupId, from: u64) -> impl Iterator<Item = ExtentRef> {
         let log = self.groups.get(&group).into_iter();

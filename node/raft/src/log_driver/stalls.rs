@@ -78,6 +78,19 @@ impl<R: Runtime> SharedLog<R> {
         self.log_state().write_time
     }
 
+    /// Whether `group` cannot apply its entries, and such groups have used their share of the log. Their entries cannot be
+    /// purged, so more would fill the log and stop every group.
+    pub(crate) fn is_clogged_by(&self, group: GroupId) -> bool {
+        let log_state = self.log_state();
+        let is_blocked = |id| (log_state.disk_waits).contains_key(&(id, SpaceFor::Applying));
+        if !is_blocked(group) || planted!("full_follower_fills_log") {
+            return false;
+        }
+        let (groups, _) = log_state.index.entry_bytes();
+        let blocked = groups.iter().filter(|(_, id)| is_blocked(*id));
+        blocked.map(|(bytes, _)| bytes).sum::<u64>() > log_state.index.unpurgeable_bytes_max()
+    }
+
     /// Records whether a group's committed entries wait for disk space. If that lasts, a leader here must be replaced.
     pub(crate) fn waits_for_disk(&self, group: GroupId, waits: bool) {
         let now = self.inner.runtime.now().mono;
