@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft_rt::AsyncRuntime as _;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
@@ -189,8 +190,14 @@ impl<R: Runtime> Lifecycle<R> {
         // A leader may still be sending to it. openraft must first respond to what it has received, or it logs errors.
         held.replica().fall_silent();
         self.context.runtime().sleep(RAFT_HEARTBEAT).await;
+        // Ending the state stops openraft's worker, which a running core reports as fatal. So the core stops first,
+        // unless it waits for that worker.
+        let mut closing = Box::pin(held.replica().close());
+        let closed = R::Async::timeout(RAFT_HEARTBEAT, &mut closing).await;
         held.replica().state().end();
-        held.replica().close().await;
+        if closed.is_err() {
+            closing.await;
+        }
         held.replica().drop_staged().await;
         quarantine::keep_if_unverified(&self.rollback, held.replica()).await?;
         self.erase(group, &held.replica().state().record()).await
