@@ -40,6 +40,8 @@ pub(super) struct Access<'a> {
     queues: Queues,
     /// Whether the process must survive a failed page fault, which truncation or a full disk can cause.
     faults_may_fail: bool,
+    /// Whether any process of the round may have a write refused.
+    writes_may_fail: bool,
 }
 
 fn describe(flags: OFlag) -> String {
@@ -49,7 +51,12 @@ fn describe(flags: OFlag) -> String {
 }
 
 impl<'a> Access<'a> {
-    pub(super) fn new(path: &'a Path, trace: &'a Trace, faults_may_fail: bool) -> Result<Self> {
+    pub(super) fn new(
+        path: &'a Path,
+        trace: &'a Trace,
+        faults_may_fail: bool,
+        writes_may_fail: bool,
+    ) -> Result<Self> {
         Ok(Self {
             path,
             trace,
@@ -60,6 +67,7 @@ impl<'a> Access<'a> {
             sibling: None,
             queues: Queues::default(),
             faults_may_fail,
+            writes_may_fail,
         })
     }
 
@@ -124,8 +132,21 @@ impl<'a> Access<'a> {
             })?
         } else {
             let file = self.descriptor(flags)?;
-            self.trace
-                .call(name, || self.read_to_buffer(kind, &file, range))?
+            // A failed write marks its pages as invalid, also those that wait in another process's pipe
+            // (`page_cache_pipe_buf_confirm`). That process's transfer then ends early, or fails.
+            let may_repeat = self.writes_may_fail
+                && matches!(kind, Kind::SendfileRead | Kind::SpliceRead | Kind::CopyRead);
+            self.trace.call(name, || {
+                let first = self.read_to_buffer(kind, &file, range);
+                let is_cut = match &first {
+                    Ok(count) => *count < range.len(),
+                    Err(error) => error.raw_os_error() == Some(libc::EIO),
+                };
+                if may_repeat && is_cut {
+                    return self.read_to_buffer(kind, &file, range);
+                }
+                first
+            })?
         };
         Ok(self.buffer[..count].to_vec())
     }
