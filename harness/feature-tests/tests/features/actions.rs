@@ -453,5 +453,13 @@ async fn roll_back(workload: &mut Workload) {
     };
     join(cluster.bed.inject(Fault::LiveRollback, node), edits).await;
     cluster.settle().await;
+    // No write is lost, so no replica diverges. One that was leaving its node is kept as a precaution.
+    for node in cluster.bed.nodes().into_values() {
+        let kept = node.set_aside().expect("the disk is intact");
+        let is_precaution = |reason: &str| reason.contains("before it could be compared");
+        if !kept.is_empty() && kept.iter().all(|it| is_precaution(&it.reason)) {
+            cluster.admin.release(node.identity().node).await;
+        }
+    }
     cluster.journal.mark("node rolled back");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use polyfs_access::tolerance::{Depth, assess};
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
 use polyfs_access::volume::{self, declarations, erasure, staging, succession};
-use polyfs_access::{Access, fsck, security, snapshot, status};
+use polyfs_access::{Access, fsck, rollback, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::tolerance::Tolerance;
 use polyfs_net::wire::Reply;
@@ -84,6 +84,12 @@ impl Admin {
         let answer = self.retry("order", order.clone(), send).await;
         tracing::info!("{order:?}: {answer:?}");
         answer
+    }
+
+    /// `polyfs node release`.
+    pub(super) async fn release(&self, node: NodeId) {
+        let send = |access, node| async move { rollback::release(&access, node).await };
+        self.retry("release", node, send).await;
     }
 
     /// A node's response to one request; `None` if there is none in time.

@@ -122,7 +122,10 @@ pub(super) async fn clone_across(workload: &mut Workload) {
 pub(super) async fn move_writer(workload: &mut Workload) {
     let cluster = Rc::clone(&workload.cluster);
     let state = cluster.master_state().await;
-    let is_local = |id: &VolumeId| state.catalog.policy(*id).is_some_and(|it| it.is_local);
+    // After a restore, the old volume's pool follows the writer of the restored one.
+    let policies = state.pool_policies();
+    let is_local =
+        |id: &VolumeId| (policies.get(id)).is_some_and(|it| it.is_local && it.volume == *id);
     let picked = cluster.pick(workload.volumes.keys().copied().filter(is_local));
     // Only then do the nodes have machine IDs, from 1 to 3.
     let Some(volume) = picked.filter(|_| cluster.has(Feature::SharedMachines)) else {
