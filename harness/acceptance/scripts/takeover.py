@@ -204,12 +204,14 @@ def main(engine: type[Engine]) -> None:
     for fault in freeze, partition, kill:
         host = survive(fault, host, ledger)
 
-    host.kill()
-    unsynced = Host(engine, engine.UNSYNCED)
-    try:
-        survive(partition, unsynced, ledger)
-    except DataLoss as loss:
-        passed(f"the check fails with the engine's syncs off: {loss}")
+    # An engine that syncs once a second may happen to lose nothing.
+    for _ in range(3):
+        host.kill()
+        try:
+            host = survive(partition, Host(engine, engine.UNSYNCED), ledger)
+        except DataLoss as loss:
+            passed(f"the check fails with the engine's syncs off: {loss}")
+            break
     else:
         raise AssertionError("the check passes even with the engine's syncs off")
     sh("polyfs fsck")

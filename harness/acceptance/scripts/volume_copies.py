@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,18 @@ SEED = int(os.environ.get("POLYFS_SEED", random.randrange(1 << 32)))
 PASS = ["snapshot taken", "pass begun", "tree written", "pass recorded", "base removed"]
 LAST = ["registered", "pass begun", "tree written", "marker removed", "session closed"]
 OUTAGE_SECONDS_MAX = 10
+
+
+@dataclass(eq=False)
+class Pages:
+    """The space of a file. Zeros that were once stored in the inode may take a page."""
+
+    count: int
+    begins_with_zeros: bool
+
+    def __eq__(self, other: object) -> bool:
+        tolerance = int(self.begins_with_zeros)
+        return isinstance(other, Pages) and abs(self.count - other.count) <= tolerance
 
 
 def describe(root: Path) -> dict[str, Any]:
@@ -45,8 +58,10 @@ def describe(root: Path) -> dict[str, Any]:
             found[name].append(os.readlink(path))
         elif stat.S_ISREG(it.st_mode):
             # A small file may be stored in its inode, which has no holes.
-            pages = (it.st_blocks + 7) // 8 if it.st_size > 4096 else None
-            found[name] += [pages, hashlib.sha1(path.read_bytes()).hexdigest()]
+            pages = (it.st_blocks + 7) // 8 if it.st_size > 4096 else 0
+            content = path.read_bytes()
+            digest = hashlib.sha1(content).hexdigest()
+            found[name] += [digest, Pages(pages, not any(content[:4096]))]
     return found
 
 

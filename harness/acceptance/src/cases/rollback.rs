@@ -13,6 +13,7 @@ use super::{Context, Measurement, Requires, TestCase, up};
 const COPY: &str = r#"rm -rf "$2"; cp -a --sparse=always "$1" "$2""#;
 const SALVAGE: &str = r#""$1" salvage --set-aside --data "$2" --to "$3""#;
 const COMMAND_LIMIT: Duration = Duration::from_secs(120);
+const COMMIT_INDEX_DELAY: Duration = Duration::from_secs(3);
 
 /// See the module.
 pub(super) const FORK: TestCase = TestCase {
@@ -36,6 +37,8 @@ fn fork(context: &Context) -> Result<Measurement> {
     let mount = cluster.mount("before")?;
     store(&mount.point.join("lost"), &lost)?;
     mount.stop()?;
+    // Until a node has saved its commit index, its last entries look like ones that were never acknowledged.
+    std::thread::sleep(COMMIT_INDEX_DELAY);
     cluster.kill(0)?;
     cluster.kill(1)?;
 
