@@ -165,7 +165,8 @@ async fn stop_during_catch_up(workload: &mut Workload, waits: bool) {
     scratch.remove(&cluster).await;
 }
 
-/// After EIO, the cluster is unavailable, unless the call succeeds by now.
+/// After EIO, the cluster is unavailable, unless the call succeeds by now. A new master counts a stall from its first
+/// report of that group, so the verdict may come during the repeated call.
 async fn check_unavailable(cluster: &Cluster, scratch: &Scratch, edit: &[Edit]) {
     match cluster.admin.status().await.0 {
         ClusterView::Cluster(status) if status.health != Verdict::Unavailable => {
@@ -174,8 +175,10 @@ async fn check_unavailable(cluster: &Cluster, scratch: &Scratch, edit: &[Edit]) 
                 .set_timeout(Some(Duration::from_secs(5)))
                 .await;
             let saved = scratch.mount.save("/backlog", 0, edit).await;
+            let is_reported = matches!(cluster.admin.status().await.0,
+                ClusterView::Cluster(it) if it.health == Verdict::Unavailable);
             assert!(
-                saved.is_ok(),
+                saved.is_ok() || is_reported && status.health == Verdict::Degraded,
                 "lasting EIO in an available cluster: {status:?}"
             );
         }
