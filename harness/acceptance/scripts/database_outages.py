@@ -81,7 +81,9 @@ def main() -> None:
         FAULTS[fault](site)
         site.await_commits(f"after the fault {fault}")
     # PostgreSQL replaces a crashed background process without closing a connection.
-    errors = attempt("grep -E 'PANIC|ERROR|panicked' host*.log").stdout
+    # MariaDB runs without its system tables here, and says so when it starts.
+    search = "grep -E 'PANIC|ERROR|panicked' host*.log | grep -vF \"'mysql.servers'\""
+    errors = attempt(search).stdout
     assert not errors, errors
     site.verify()
     sh("polyfs fsck")
