@@ -79,7 +79,8 @@ def two_hosts(first: Host, second: Host) -> None:
             -v /run/docker.sock:/var/run/docker.sock -e POLYFS_SECRET_FILE=/host/secret \
             -e POLYFS_WAYPOINT={first.address} polyfs docker agent""")
     until("the second host mounts", lambda: "data" in second.poll("docker volume ls"))
-    [files] = {build_site(host, 20) for host in (first, second)}
+    # An optimised build must not finish the copy before `begin_fill` has stopped it.
+    [files] = {build_site(host, 100) for host in (first, second)}
     first.sh(f"{CREATE} alone")
     with timed("fill"):
         second.sh("docker create -v alone:/site site true")
