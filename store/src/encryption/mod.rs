@@ -64,6 +64,10 @@ fn encrypted_name(name: &str) -> Option<&str> {
 #[derive(Clone, Default)]
 pub struct FileCipher(Option<Arc<EncryptedFile>>);
 
+// Its only mutable state is a list of spare buffers. Disks that contain it were released as unwind safe.
+impl std::panic::UnwindSafe for FileCipher {}
+impl std::panic::RefUnwindSafe for FileCipher {}
+
 struct EncryptedFile {
     store: StoreCipher,
     sectors: SectorCipher,
