@@ -14,7 +14,7 @@ use polyfs_tooling::workspace::Workspace;
 use polyfs_tooling::{docker28, install, jepsen, kubernetes, released};
 use serde::Serialize;
 
-use crate::cases::{console, database_volumes, find, suites};
+use crate::cases::{console, database_volumes, find, suites, systemd};
 use crate::context::{Context, Measurement};
 use crate::schedule;
 use crate::test_case::{Requires, TestCase};
@@ -263,6 +263,9 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     }
     if test.id.starts_with("takeover-") || test.id == database_volumes::ALL_OUTAGES.id {
         install::databases()?;
+    }
+    if test.id == "boot-units" || test.id == systemd::HOSTS.id {
+        systemd::install(&workspace.root)?;
     }
     if test.id == "notify-programs" {
         install::watchers()?;

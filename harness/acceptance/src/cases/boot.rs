@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use polyfs_processes as process;
-use polyfs_tooling::install;
 
 use super::hosts::{VALUES, count_checks, script_case};
 use super::{Context, Measurement, TestCase, packages, systemd};
@@ -37,9 +36,8 @@ pub(super) const UNITS: TestCase = TestCase {
 
 fn units(context: &Context) -> Result<Measurement> {
     let deb = packages::packager(context).deb()?;
-    let tree = std::path::absolute(install::cache().join("systemd-root"))?;
-    let script = r#"[ -d "$3" ] || bash "$1/harness/tooling/scripts/fetch-systemd-root.sh" "$3"
-        exec unshare --net --pid --mount-proc --kill-child python3 -B "$1/harness/acceptance/scripts/systemd_boot.py" "$2" "$3""#;
+    let tree = systemd::install(&context.root)?;
+    let script = r#"exec unshare --net --pid --mount-proc --kill-child python3 -B "$1/harness/acceptance/scripts/systemd_boot.py" "$2" "$3""#;
     let mut command = process::command("bash");
     command.args(["-ec", script, "boot-units"]);
     command.args([&context.root, &deb, &tree]);

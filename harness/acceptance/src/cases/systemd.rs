@@ -1,6 +1,6 @@
 //! The test on three hosts with systemd and Swarm, which install the .deb and the image.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -36,6 +36,17 @@ pub(crate) const HOSTS: TestCase = TestCase {
         Ok(Measurement::count(checks, "checks", ""))
     },
 };
+
+/// Downloads the hosts' root filesystem, unless it is cached, and returns its path.
+pub(crate) fn install(root: &Path) -> Result<PathBuf> {
+    let tree = std::path::absolute(install::cache().join("systemd-root"))?;
+    if !tree.is_dir() {
+        let mut command = process::command("bash");
+        command.arg(root.join("harness/tooling/scripts/fetch-systemd-root.sh"));
+        process::check("fetch-systemd-root.sh", command.arg(&tree), LIMIT)?;
+    }
+    Ok(tree)
+}
 
 /// Runs every fault of `systemd-hosts` once, and then more until `duration` is over. Returns the number of checks.
 ///
