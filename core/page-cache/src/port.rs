@@ -127,8 +127,6 @@ pub enum Report {
     Stat(u64),
     /// GETATTR before a read, or for SEEK_END.
     Read(u64),
-    /// GETATTR that is known to be for SEEK_END, whose caller holds the inode's lock.
-    End(u64),
     /// LOOKUP.
     Entry(u64),
     /// SETATTR without a size, or LINK. The kernel never ignores these.
@@ -143,6 +141,8 @@ pub enum Report {
     Locked,
     /// The request that [`crate::PageCache::poll_inode_lock`] has caused, which has no size.
     InodeLocked,
+    /// GETATTR that is known to be for SEEK_END, whose caller holds the inode's lock.
+    End(u64),
 }
 
 impl Report {
@@ -164,8 +164,6 @@ impl Report {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<T> {
-    /// FSYNC has arrived. Its caller holds the inode's lock, and has waited for all write-back.
-    Synced,
     /// The kernel is about to receive a handle.
     Opened {
         /// The new handle.
@@ -175,8 +173,6 @@ pub enum Event<T> {
         /// The reply has `FOPEN_KEEP_CACHE`.
         keeps_pages: bool,
     },
-    /// The reply that is being sent lets a program write through the page cache with this handle.
-    Writable(Handle),
     /// An earlier process has opened this handle, so nothing is known about the kernel's state.
     Inherited(Handle, OpenMode),
     /// RELEASE.
@@ -201,12 +197,16 @@ pub enum Event<T> {
     Raised,
     /// An [`Action::Refresh`] has ended, with the kernel's size afterwards if the file could be reached.
     Refreshed(Option<u64>),
-    /// The system call for [`crate::PageCache::poll_inode_lock`] has ended.
-    InodeUnlocked,
     /// An [`Action::Poll`] has ended.
     Polled,
     /// A timer has expired.
     Tick,
+    /// FSYNC has arrived. Its caller holds the inode's lock, and has waited for all write-back.
+    Synced,
+    /// The reply that is being sent lets a program write through the page cache with this handle.
+    Writable(Handle),
+    /// The system call for [`crate::PageCache::poll_inode_lock`] has ended.
+    InodeUnlocked,
 }
 
 /// An output for the file of the event.

@@ -190,6 +190,8 @@ pub struct Quiescence<L> {
     late_probes: u8,
     /// The groups whose replicas are not quiescent, or are closed.
     awake: BTreeSet<GroupId>,
+    /// Whether those include the master group, which a `const fn` cannot look up.
+    is_master_awake: bool,
     /// The groups that this node leads, by the nodes of their followers.
     led: BTreeMap<NodeId, Heartbeat<L>>,
     /// The groups that this node follows, by the nodes of their leaders.
@@ -205,6 +207,7 @@ impl<L> Default for Quiescence<L> {
             quiescent: 0,
             late_probes: 0,
             awake: BTreeSet::new(),
+            is_master_awake: false,
             led: BTreeMap::new(),
             followed: BTreeMap::new(),
             absent: SortedMap::new(),
@@ -226,8 +229,8 @@ impl<L: Copy + Eq> Quiescence<L> {
 
     /// Whether all regions of the node are quiescent, or nine in ten of many. The master group never is.
     #[must_use]
-    pub fn is_mostly_quiescent(&self) -> bool {
-        let awake = usize::from(self.awake.contains(&GroupId::MASTER));
+    pub const fn is_mostly_quiescent(&self) -> bool {
+        let awake = self.is_master_awake as usize;
         self.quiescent > 0 && self.quiescent + awake >= self.replicas
             || self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
     }
@@ -349,6 +352,7 @@ impl<L: Copy + Eq> Quiescence<L> {
         } else {
             self.awake.remove(&group);
         }
+        self.is_master_awake = self.awake.contains(&GroupId::MASTER);
     }
 
     /// The groups whose replicas are not quiescent, or are closed.

@@ -83,8 +83,6 @@ messages! {
             "{count} groups cannot commit, because each needs a node that is far behind or whose disk is full or stalled: start the stopped nodes, or wait";
         VotersShareMachine { count: usize } = "voters_share_machine",
             "{count} groups have most of their voters on one machine: keep it running until they have moved, which needs three machines with free space";
-        VotersShareZone { count: usize } = "voters_share_zone",
-            "{count} groups have most of their voters in one zone: keep it running until they have moved, which needs free space in the other zones";
         NodeReplaced { successor: NodeId, node: NodeId } = "node_replaced",
             "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
         ElectionsPending { count: usize } = "elections_pending",
@@ -100,18 +98,20 @@ messages! {
         TooFewTagged { volumes: List<Name>, needed: usize, tag: Name, usable: usize } = "too_few_tagged",
             "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set`"
             => "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set NAME --disks TAG`";
-        TooFewDomains { volumes: List<Name>, needed: usize } = "too_few_domains",
-            "the {needed} replicas of {volumes} share machines, or are mostly in one zone: add machines to the smaller zones, or lower the number with `polyfs volume set NAME --replicas N`";
         WrongDisks { volumes: List<Name>, tag: Name } = "wrong_disks",
             "some data of {volumes} is on nodes without the tag {tag}: it moves as nodes with that tag have free space";
         CopiesBehind { volumes: List<Name>, nodes: List<NodeId> } = "copies_behind",
             "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
+        TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
+            "--replicas all keeps {volumes} only on the first {count} nodes";
+        VotersShareZone { count: usize } = "voters_share_zone",
+            "{count} groups have most of their voters in one zone: keep it running until they have moved, which needs free space in the other zones";
+        TooFewDomains { volumes: List<Name>, needed: usize } = "too_few_domains",
+            "the {needed} replicas of {volumes} share machines, or are mostly in one zone: add machines to the smaller zones, or lower the number with `polyfs volume set NAME --replicas N`";
         CopyOnlyVoters { nodes: List<NodeId> } = "copy_only_voters",
             "the copy-only nodes {nodes} keep their votes until other nodes take them: if this lasts, add a node, restart them without --copy-only, or accept fewer voters with `polyfs node drain NODE --force`";
         BorrowedData { volumes: List<Name> } = "borrowed_data",
             "some data of {volumes} is shared with other volumes, and stays on their disks: to store all of a volume under its own policy, copy it with `polyfs volume copy NAME`";
-        TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
-            "--replicas all keeps {volumes} only on the first {count} nodes";
         DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",
             "disk operations take {millis} ms on node {node} at {address}, much longer than on its peers, so leaders avoid it: check that disk";
         NetworkSlow { millis: u64, node: NodeId, address: String } = "network_slow",
