@@ -36,6 +36,7 @@ pub use self::fragment::Reassembler;
 use self::fragment::frame_bytes;
 pub use self::outbox::Channel;
 use self::outbox::Outbox;
+use self::stats::BulkBytes;
 pub use self::stats::LinkStats;
 pub(crate) use self::tunnel::Tunnel;
 use self::tunnel::Tunnels;
@@ -126,9 +127,7 @@ pub struct Conn {
     unsent: Mutex<Option<Outbox>>,
     level: Option<Level>,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
-    transferred: AtomicU64,
-    /// The part of `transferred` that came from the peer.
-    received: AtomicU64,
+    bulk_bytes: BulkBytes,
     writer: Notify,
     watchdog: Notify,
     next: AtomicU64,
@@ -207,8 +206,7 @@ impl Conn {
             unsent: Mutex::new(None),
             level,
             clock: Box::new(move || clock.now().mono),
-            transferred: AtomicU64::new(0),
-            received: AtomicU64::new(0),
+            bulk_bytes: BulkBytes::default(),
             writer: Notify::default(),
             watchdog: Notify::default(),
             next: AtomicU64::new(1),
@@ -279,7 +277,7 @@ impl Conn {
     /// Current measurements. A closed connection is not responsive.
     #[must_use]
     pub fn stats(&self) -> LinkStats {
-        let transferred = self.transferred.load(Ordering::Relaxed);
+        let transferred = self.bulk_bytes.received() + self.bulk_bytes.sent();
         match &*self.out.lock() {
             Some(out) => LinkStats {
                 round_trip: out.outbox.round_trip().min(ROUND_TRIP_MAX),
@@ -301,7 +299,7 @@ impl Conn {
     /// The bulk bytes received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+        self.bulk_bytes.received()
     }
 
     /// The bytes that a new frame of this channel would wait for.
@@ -586,7 +584,7 @@ impl Conn {
                     .map(|frame| self.unfragmented_bulk(frame))
                     .sum();
                 sender.send(frames).await?;
-                self.count(whole);
+                self.bulk_bytes.add_sent(whole);
             }
         }
         let mut unsent = self.unsent.lock().take();
@@ -598,15 +596,6 @@ impl Conn {
     fn unfragmented_bulk(&self, frame: &Frame) -> usize {
         let bytes = self.level.is_none().then(|| frame_bytes(frame));
         bytes.filter(|bytes| *bytes >= BULK_BYTES_MIN).unwrap_or(0)
-    }
-
-    fn count(&self, bytes: usize) {
-        self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    fn count_received(&self, bytes: usize) {
-        self.count(bytes);
-        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     async fn receive_frames(
@@ -649,12 +638,12 @@ impl Conn {
         frame: Frame,
         fragments: &mut Reassembler,
     ) -> Result<Option<(Message, Bytes)>, DecodeError> {
-        self.count_received(self.unfragmented_bulk(&frame));
+        self.bulk_bytes.add_received(self.unfragmented_bulk(&frame));
         let whole = match Message::of(frame)? {
             (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
             (Message::Ping, _) => None,
             (Message::Fragment(fragment), bytes) => {
-                self.count_received(bytes.len());
+                self.bulk_bytes.add_received(bytes.len());
                 fragments.push(fragment, bytes)?
             }
             other => return Ok(Some(other)),
@@ -677,7 +666,7 @@ impl Conn {
             let now = (self.clock)();
             let bytes = out.outbox.acknowledged(now, Instant(arrived));
             let bytes = bytes.ok_or(DecodeError::Invalid("acknowledgement"))?;
-            self.count(bytes);
+            self.bulk_bytes.add_sent(bytes);
             out.unanswered_since = now;
             // The connection that carries a tunnel measures its bytes.
             if bytes > 0

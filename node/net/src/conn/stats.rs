@@ -1,5 +1,6 @@
 //! What a connection reports about its path and its peer.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use polyfs_schema::limits::CLIENT_RETRY;
@@ -22,5 +23,30 @@ impl LinkStats {
     #[must_use]
     pub fn is_responsive(&self) -> bool {
         self.silence < CLIENT_RETRY + self.round_trip * 2
+    }
+}
+
+/// Counts the bulk bytes of a connection in each direction.
+#[derive(Default)]
+pub(super) struct BulkBytes {
+    sent: AtomicU64,
+    received: AtomicU64,
+}
+
+impl BulkBytes {
+    pub(super) fn add_sent(&self, bytes: usize) {
+        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn add_received(&self, bytes: usize) {
+        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
     }
 }
