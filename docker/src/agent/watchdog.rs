@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Error, Result, anyhow};
 use bollard::Docker;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::registration;
 use crate::control::{self, Request, Response};
-use crate::host_dir::HostDir;
+use crate::host_dir::{Entry, HostDir};
 use crate::lifecycle::Lifecycle;
 use crate::stranded;
 
@@ -25,6 +25,8 @@ enum Fault {
     LostPropagation,
     /// Docker tries only once to start a plugin, at its boot or after a crash.
     NotRunning,
+    /// After concurrent enables, Docker can take each exit for a crash of the next instance, and kill that one too.
+    RestartLoop,
 }
 
 impl Fault {
@@ -32,7 +34,7 @@ impl Fault {
     const fn grace(self) -> Duration {
         match self {
             Self::LostPropagation => INTERVAL,
-            Self::NotRunning => Duration::from_secs(15),
+            Self::NotRunning | Self::RestartLoop => Duration::from_secs(15),
         }
     }
 }
@@ -61,18 +63,32 @@ impl Timer {
     }
 }
 
+/// When the plugin had last created its socket, as of the previous check.
+#[derive(Default)]
+struct LastStart(Option<SystemTime>);
+
+impl LastStart {
+    fn observe(&mut self, start: Option<SystemTime>) -> Option<Fault> {
+        (std::mem::replace(&mut self.0, start) != start).then_some(Fault::RestartLoop)
+    }
+}
+
 /// `source` is the host's path of `dir`. Returns if a restarted plugin is not found there: the agent must then exit,
 /// because its container may have the directory that a late disk has covered.
 pub(super) async fn watch(docker: Docker, dir: HostDir, source: &Path) -> Error {
-    let mut timer = Timer::default();
+    let (mut timer, mut last_start) = (Timer::default(), LastStart::default());
     loop {
         sleep(INTERVAL).await;
-        // The agent's main loop reports an engine that does not respond.
-        let fault = diagnose(&docker, &dir, source).await.unwrap_or_default();
+        let socket = std::fs::metadata(dir.path(Entry::ControlSocket));
+        let fault = match last_start.observe(socket.and_then(|it| it.modified()).ok()) {
+            // The agent's main loop reports an engine that does not respond.
+            None => diagnose(&docker, &dir, source).await.unwrap_or_default(),
+            fault => fault,
+        };
         if !timer.is_due(fault, Instant::now()) {
             continue;
         }
-        if let Err(error) = restart(&docker, &dir, source).await {
+        if let Err(error) = restart(&docker, &dir, source, fault).await {
             tracing::warn!("cannot restart the plugin: {error:#}");
         } else if fault == Some(Fault::NotRunning)
             && diagnose(&docker, &dir, source).await.unwrap_or_default() == fault
@@ -85,10 +101,22 @@ pub(super) async fn watch(docker: Docker, dir: HostDir, source: &Path) -> Error 
     }
 }
 
-async fn restart(docker: &Docker, dir: &HostDir, source: &Path) -> Result<()> {
+async fn restart(
+    docker: &Docker,
+    dir: &HostDir,
+    source: &Path,
+    fault: Option<Fault>,
+) -> Result<()> {
     let lifecycle = Lifecycle::lock(docker, Some(dir)).await?;
-    // The lock's previous holder may have restarted it.
-    match diagnose(docker, dir, source).await? {
+    let fault = match fault {
+        Some(Fault::RestartLoop) => fault,
+        // The lock's previous holder may have restarted it.
+        _ => diagnose(docker, dir, source).await?,
+    };
+    match fault {
+        Some(Fault::RestartLoop) => {
+            tracing::warn!("Docker keeps replacing the plugin; disabling and enabling it");
+        }
         Some(Fault::LostPropagation) => {
             tracing::warn!("the engine does not see the plugin's mounts; restarting the plugin");
         }
@@ -147,6 +175,17 @@ mod tests {
     #[test]
     fn a_plugin_that_docker_restarts_itself_is_left_alone() {
         assert!(restarts(|at| (at % 10 > 0).then_some(Fault::NotRunning)).is_empty());
+    }
+
+    #[test]
+    fn a_plugin_is_restarted_once_it_has_been_new_at_every_check() {
+        let with_a_start_every = |seconds: u64| {
+            let last = std::cell::RefCell::new(LastStart::default());
+            let start = |at| SystemTime::UNIX_EPOCH + Duration::from_secs(at - at % seconds);
+            restarts(|at| last.borrow_mut().observe(Some(start(at))))
+        };
+        assert_eq!(with_a_start_every(1).first(), Some(&15));
+        assert!(with_a_start_every(10).is_empty());
     }
 
     #[test]
