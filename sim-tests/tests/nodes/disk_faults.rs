@@ -720,10 +720,10 @@ fn a_follower_with_a_full_disk_waits_for_space_and_catches_up() {
             assert_eq!(vitals.free_bytes(), 0, "and the master is told why");
             // The node must also be able to stop and start while it is full.
             if bytes < 10_000 {
-                // The log is full of waiting entries, so the other group is blocked too.
-                let follower = cluster.nodes[&victim].replica(other).expect("it runs");
-                let leader = follower.metrics().borrow_watched().current_leader;
-                assert_ne!(leader, Some(follower.id().0));
+                // The waiting entries have not filled the log, so the other group keeps its leader.
+                let replica = cluster.nodes[&victim].replica(other).expect("it runs");
+                let leader = replica.metrics().borrow_watched().current_leader;
+                assert_eq!(leader, Some(replica.id().0));
                 let killed = time::timeout(Duration::from_secs(30), cluster.kill(victim));
                 assert!(killed.await.is_ok(), "it ends");
                 leave_free(&cluster.dirs[&victim], 0);
