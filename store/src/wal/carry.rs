@@ -109,7 +109,15 @@ impl LogIndex {
         (all.collect(), self.segment_bytes / 32)
     }
 
-    /// How many bytes of entries may stay on a full disk: half of what [`Self::plan_carry`] copies there.
+    /// The bytes of a group's entries from an index on.
+    #[must_use]
+    pub fn bytes_from(&self, group: GroupId, from: u64) -> u64 {
+        let log = self.groups.get(&group).into_iter();
+        let slots = log.flat_map(|log| log.slots.range(from..));
+        slots.map(|(_, slot)| u64::from(slot.bytes)).sum()
+    }
+
+    /// How many bytes of entries may stay on a full disk: half of what [`Self::plan_carry`] always copies there.
     #[must_use]
     pub const fn unpurgeable_bytes_max(&self) -> u64 {
         self.segment_bytes / 4
@@ -119,6 +127,24 @@ impl LogIndex {
     pub fn extents_of(&self, group: GroupId, from: u64) -> impl Iterator<Item = ExtentRef> {
         let log = self.groups.get(&group).into_iter();
         log.flat_map(move |log| log.extents.range(from..).map(|(_, extent)| *extent))
+    }
+
+    /// The most live bytes for which the oldest segment is copied: few while the log can grow instead, and half a segment
+    /// when it cannot. A full log that is mostly dead copies whatever fits, to reach the dead segments that follow.
+    fn carry_bytes_max(&self) -> u64 {
+        if self.growable() > 0 {
+            return self.segment_bytes / 16;
+        }
+        let half = self.segment_bytes / 2;
+        let in_use = &self.layout.in_use;
+        let live: u64 = in_use.iter().map(|id| self.live.bytes(*id)).sum();
+        let is_mostly_dead = live <= (in_use.len() as u64 - 1) * half;
+        if self.pressure() < Pressure::Full || !is_mostly_dead {
+            return half;
+        }
+        let free = self.layout.reusable as u64 * self.segment_bytes + self.tail_free_bytes;
+        // Half a segment remains for padding, and for votes and purges.
+        half.max(free.saturating_sub(self.queued_bytes() as u64 + half))
     }
 
     /// Plans the copies that free the oldest segment. Load the plan's entries, and pass both to [`Self::carry`]. `None`
@@ -132,8 +158,6 @@ impl LogIndex {
         let busy = self
             .carrying
             .is_some_and(|carrying| carrying.segment == segment && carrying.until > self.durable);
-        // Copy little while the log can grow instead, and up to half a segment when it cannot.
-        let part = if self.growable() > 0 { 16 } else { 2 };
         let bytes = self.live.bytes(segment);
         // Early enough that no segment is made, and no append refused, meanwhile.
         let wanted = if self.growable() > 0 {
@@ -142,7 +166,7 @@ impl LogIndex {
             self.high() + 1
         };
         let enough_room = self.layout.reusable >= wanted;
-        if busy || enough_room || bytes == 0 || bytes > self.segment_bytes / part {
+        if busy || enough_room || bytes == 0 || bytes > self.carry_bytes_max() {
             return None;
         }
         let mut plan = CarryPlan {

@@ -66,6 +66,7 @@ pub struct Layout {
 pub struct Written {
     pub(crate) positions: Vec<Position>,
     pub(crate) layout: Layout,
+    pub(crate) tail_free_bytes: u64,
 }
 
 /// What has become durable, and what the log therefore no longer refers to.
@@ -174,6 +175,8 @@ pub struct LogIndex {
     cached_bytes: usize,
     pub(crate) live: Live,
     pub(crate) layout: Layout,
+    /// The unused bytes of the segment that is being written; 0 until the first batch.
+    pub(crate) tail_free_bytes: u64,
     /// The last attempt to create a segment found the disk full.
     pub(crate) disk_is_full: bool,
     pub(crate) carrying: Option<CarryInProgress>,
@@ -217,6 +220,7 @@ impl LogIndex {
             layout: Layout::default(),
             disk_is_full: false,
             carrying: None,
+            tail_free_bytes: 0,
             poison,
         }
     }
@@ -484,6 +488,7 @@ impl LogIndex {
         );
         self.mark_due = !batch.items.is_empty();
         self.layout = written.layout;
+        self.tail_free_bytes = written.tail_free_bytes;
         let mut settled = Settled::default();
         for (item, at) in batch.items.into_iter().zip(written.positions) {
             assert_eq!(

@@ -115,6 +115,7 @@ impl<D: Dir> LogWriter<D> {
         Ok(Written {
             positions,
             layout: self.layout(),
+            tail_free_bytes: self.files.shape.segment_bytes - self.tail.offset,
         })
     }
 

@@ -359,3 +359,30 @@ fn a_log_that_cannot_grow_carries_what_keeps_it_full() {
         rig.settle().unwrap();
     }
 }
+
+/// A follower on a full disk can neither apply nor purge its last entries, and they may fill most of a segment.
+#[test]
+fn a_mostly_dead_log_carries_a_mostly_live_segment() {
+    for blocked_entries in 1..=10 {
+        let mut rig = Rig::new(LogConfig {
+            segments_max: 4,
+            ..small()
+        });
+        for index in 1..=blocked_entries {
+            rig.push(entry(1, index, 1, in_log(2_600, 1))).unwrap();
+        }
+        rig.settle().unwrap();
+        for index in 1..100 {
+            rig.push(entry(2, index, 1, in_log(1_000, 2)))
+                .unwrap_or_else(|error| panic!("{error}, behind {blocked_entries} entries"));
+            rig.push(purge(2, index)).unwrap();
+            rig.settle().unwrap();
+        }
+        let rig = rig.reopen();
+        assert_eq!(rig.says(), rig.acked);
+        assert_eq!(
+            rig.says().0[&GroupId(1)].entries.len() as u64,
+            blocked_entries
+        );
+    }
+}
