@@ -137,6 +137,8 @@ pub(super) struct LogState<R: Runtime> {
     is_out_of_space: bool,
     /// The groups that wait for free disk space, and since when.
     disk_waits: SortedMap<(GroupId, SpaceFor), Instant>,
+    /// The first entry that each group cannot apply for lack of space.
+    blocked_at: SortedMap<GroupId, u64>,
     failure: Option<LogError>,
     /// The writers have stopped. Waiters are dropped, since no write would complete them.
     is_stopped: bool,
@@ -244,6 +246,7 @@ impl<R: Runtime> SharedLog<R> {
             carry_from: Instant::default(),
             is_out_of_space: false,
             disk_waits: SortedMap::new(),
+            blocked_at: SortedMap::new(),
             failure: None,
             is_stopped: false,
         };

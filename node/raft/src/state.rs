@@ -639,7 +639,7 @@ impl<R: Runtime> GroupState<R> {
     /// record.
     pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
-        self.log.waits_for_disk(self.group, false);
+        self.log.waits_for_disk(self.group, None);
     }
 
     /// Must be called under the commit lock, which the record's deletion takes too.

@@ -78,29 +78,31 @@ impl<R: Runtime> SharedLog<R> {
         self.log_state().write_time
     }
 
-    /// Whether `group` cannot apply its entries, and such groups have used their share of the log. Their entries cannot be
+    /// Whether `group` cannot apply its entries, and such entries have used their share of the log. They cannot be
     /// purged, so more would fill the log and stop every group.
     pub(crate) fn is_clogged_by(&self, group: GroupId) -> bool {
         let log_state = self.log_state();
-        let is_blocked = |id| (log_state.disk_waits).contains_key(&(id, SpaceFor::Applying));
-        if !is_blocked(group) || planted!("full_follower_fills_log") {
+        let (blocked, index) = (&log_state.blocked_at, &log_state.index);
+        if !blocked.contains_key(&group) || planted!("full_follower_fills_log") {
             return false;
         }
-        let (groups, _) = log_state.index.entry_bytes();
-        let blocked = groups.iter().filter(|(_, id)| is_blocked(*id));
-        blocked.map(|(bytes, _)| bytes).sum::<u64>() > log_state.index.unpurgeable_bytes_max()
+        let waiting = blocked.iter().map(|(id, at)| index.bytes_from(*id, *at));
+        waiting.sum::<u64>() > index.unpurgeable_bytes_max()
     }
 
-    /// Records whether a group's committed entries wait for disk space. If that lasts, a leader here must be replaced.
-    pub(crate) fn waits_for_disk(&self, group: GroupId, waits: bool) {
+    /// Records from which index a group's committed entries wait for disk space. If that lasts, a leader here must be
+    /// replaced.
+    pub(crate) fn waits_for_disk(&self, group: GroupId, from: Option<u64>) {
         let now = self.inner.runtime.now().mono;
         let mut log_state = self.log_state();
-        if waits {
+        if let Some(from) = from {
+            log_state.blocked_at.insert(group, from);
             log_state
                 .disk_waits
                 .entry((group, SpaceFor::Applying))
                 .or_insert(now);
         } else {
+            log_state.blocked_at.remove(&group);
             log_state.disk_waits.remove(&(group, SpaceFor::Applying));
         }
     }

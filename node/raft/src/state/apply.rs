@@ -45,15 +45,15 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 struct Wait<'s, R: Runtime>(&'s GroupState<R>);
 
 impl<'s, R: Runtime> Wait<'s, R> {
-    fn begin(state: &'s GroupState<R>) -> Self {
-        state.log.waits_for_disk(state.group, true);
+    fn begin(state: &'s GroupState<R>, index: u64) -> Self {
+        state.log.waits_for_disk(state.group, Some(index));
         Self(state)
     }
 }
 
 impl<R: Runtime> Drop for Wait<'_, R> {
     fn drop(&mut self) {
-        self.0.log.waits_for_disk(self.0.group, false);
+        self.0.log.waits_for_disk(self.0.group, None);
     }
 }
 
@@ -125,7 +125,7 @@ impl<R: Runtime> GroupState<R> {
                 Err(ApplyError::NoSpace(_)) if count > 1 => count /= 2,
                 // Committed entries are applied once there is space again: a full disk fails no replica (P10).
                 Err(ApplyError::NoSpace(_)) if self.may_wait() => {
-                    wait.get_or_insert_with(|| Wait::begin(self));
+                    wait.get_or_insert_with(|| Wait::begin(self, entries[next].log_id.index()));
                     self.log.runtime().sleep(FULL_PAUSE).await;
                 }
                 Err(ApplyError::NoSpace(error)) => {

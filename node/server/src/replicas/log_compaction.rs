@@ -46,6 +46,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 struct Span {
     applied: u64,
     purged: u64,
+    /// openraft purges no further than this.
+    snapshot: u64,
     /// The lowest matched index of the members; `None` unless this replica leads.
     slowest: Option<u64>,
     /// The same for the members that have responded recently.
@@ -70,6 +72,7 @@ impl Span {
         Self {
             applied: index(metrics.last_applied),
             purged: index(metrics.purged),
+            snapshot: index(metrics.snapshot),
             slowest: members().map(|(_, matched)| index(*matched)).min(),
             slowest_responsive: alive().map(|(_, matched)| index(*matched)).min(),
             slowest_with_space: with_space.map(|(_, matched)| index(*matched)).min(),
@@ -232,24 +235,37 @@ impl<R: Runtime> LogCompactor<R> {
                 true => spare.max(self.not_worth_replaying(replica, &span).unwrap_or(0)),
                 false => spare,
             };
-            let state = self.context.state();
-            let durable = state.durably_applied(id).map_or(0, |it| it.index());
-            if spare > durable.max(span.purged) {
-                state.mark_changed();
-            }
-            // A resumed Raft instance takes the applied state for its snapshot, although that may not be durable.
-            let spare = spare.min(durable);
-            if spare > span.purged && replica.is_shelved() {
-                // It is purged in the next round.
-                replica.wake_paced(WakeReason::Purge);
-            } else if spare > span.purged {
-                let raft = replica.raft();
-                // A replica that is stopping needs no purge.
-                let _ = raft.trigger().snapshot().await;
-                let _ = raft.trigger().purge_log(spare).await;
-            }
+            self.purge(replica, &span, spare).await;
         }
         self.history.note(now, keep, reached);
+    }
+
+    /// Purges up to `spare`, as far as a checkpoint allows.
+    async fn purge(&self, replica: &Replica<R>, span: &Span, spare: u64) {
+        let state = self.context.state();
+        let durable = state.durably_applied(replica.group());
+        let durable = durable.map_or(0, |it| it.index());
+        if spare > durable.max(span.purged) {
+            state.mark_changed();
+        }
+        // A resumed Raft instance takes the applied state for its snapshot, although that may not be durable.
+        let spare = spare.min(durable);
+        if replica.is_shelved() {
+            if spare > span.purged {
+                // It is purged in the next round.
+                replica.wake_paced(WakeReason::Purge);
+            }
+            return;
+        }
+        // The snapshot follows each checkpoint, because a group that waits for disk space cannot take one.
+        let is_snapshot_old = durable > span.snapshot && !planted!("snapshot_only_for_purge");
+        // A replica that is stopping needs neither.
+        if is_snapshot_old || spare > span.purged {
+            let _ = replica.raft().trigger().snapshot().await;
+        }
+        if spare > span.purged {
+            let _ = replica.raft().trigger().purge_log(spare).await;
+        }
     }
 }
 
@@ -261,6 +277,7 @@ mod tests {
         let span = Span {
             applied: 20_000,
             purged,
+            snapshot: purged,
             slowest: Some(0),
             slowest_responsive,
             slowest_with_space: slowest_responsive,
