@@ -143,9 +143,9 @@ impl<T> Inode<T> {
             known => known,
         };
         let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
-        let is_exposed = cx.write_back_zeroes
-            && !bytes.is_empty()
-            && (self.was_end_zeroed || (self.can_dirty() && self.pages.may_be_valid(&bytes)))
+        let may_be_dirty = || self.can_dirty() && self.pages.may_be_valid(&bytes);
+        let is_exposed = !bytes.is_empty()
+            && (self.was_end_zeroed || (cx.write_back_zeroes && may_be_dirty()))
             && !planted!("extension_exposed_to_write_back");
         is_exposed.then_some(bytes)
     }

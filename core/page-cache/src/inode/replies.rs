@@ -159,8 +159,11 @@ impl<T> Inode<T> {
                     .on_succeeded(now, caller, self.size.visible());
                 self.size.apply(now, caller.thread, effect, size);
                 permit.size = effect.sets().then_some(size);
-                permit.was_end_zeroed =
-                    effect == Effect::GuardedExtend && core::mem::take(&mut self.was_end_zeroed);
+                if effect == Effect::GuardedExtend {
+                    permit.was_end_zeroed = self.was_end_zeroed;
+                    // A refresh may still truncate the page under the next write.
+                    self.was_end_zeroed &= self.size.is_refreshing();
+                }
             }
             (Then::Fill(id, bytes), _) => {
                 if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)

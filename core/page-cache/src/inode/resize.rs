@@ -138,7 +138,8 @@ impl<T> Inode<T> {
         let size = self.content.map_or(size, |content| content.size);
         self.permissions = self.content.map(|content| content.permissions);
         // The kernel truncates its cache without the inode's lock, so a write may have copied its bytes by then.
-        self.was_end_zeroed |= cx.write_back_zeroes && self.size.settled().high > size;
+        self.was_end_zeroed |=
+            self.size.settled().high > size && !planted!("truncated_request_unnoticed");
         let permit = Permit {
             size: Some(self.size.lower(size)),
             ..Permit::default()

@@ -319,7 +319,6 @@ impl File {
         let mut done = range.start;
         while done < range.end {
             let (mut pages, mut end) = (Vec::new(), done);
-            let truncations = world.mapping.truncations.get();
             while end < range.end && (pages.len() as u64) < REQUEST_BYTES / PAGE_BYTES {
                 let page = world.grab_page(end).await;
                 let part = end..range.end.min(page.range().end);
@@ -345,8 +344,6 @@ impl File {
                 own.any(|page| page.byte(*at).get() == 0)
             };
             let zeroed = Vec::from_iter((done..end).filter(is_zeroed));
-            let is_truncated = world.mapping.truncations.get() > truncations;
-            world.exclude_if(is_truncated && !zeroed.is_empty(), Race::TruncatedRequest);
             if !zeroed.is_empty() || (world.linux == Linux::V7_3 && world.tasks.one_in(8)) {
                 let access = self.access(write, done..end);
                 world.probe_write(self.caller, access, &zeroed).await;

@@ -50,6 +50,4 @@ pub(crate) enum Race {
     OvertakenFallocate,
     /// A mapping stores beyond the end while another thread's write extends the file there.
     StoreDuringExtension,
-    /// A stat has changed the size. It truncates the cache without the inode's lock, and zeroes a write that has begun since.
-    TruncatedRequest,
 }

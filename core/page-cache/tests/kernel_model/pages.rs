@@ -58,8 +58,6 @@ pub(crate) struct Mapping {
     /// The pages whose write-back is queued or sent.
     writing: RefCell<BTreeSet<u64>>,
     sent_writes: Cell<u32>,
-    /// How often a truncation has zeroed a part of a page.
-    pub(crate) truncations: Cell<u64>,
     /// `FUSE_NOWRITE`
     is_write_back_blocked: Cell<bool>,
     /// The threads that have taken a page, and have yet to read the size.
@@ -425,10 +423,7 @@ impl World {
             self.trace(format_args!("truncated {part:?} of {range:?}"));
             match part == page.range() {
                 true => self.mapping.remove(&page),
-                false => {
-                    self.mapping.truncations.update(|it| it + 1);
-                    part.for_each(|at| page.byte(at).set(0));
-                }
+                false => part.for_each(|at| page.byte(at).set(0)),
             }
             page.unlock();
         }
