@@ -18,7 +18,7 @@ use nix::sys::stat::Mode;
 use rustix::fs::{MemfdFlags, copy_file_range, memfd_create, sendfile};
 
 use super::async_io::{Direction, Queues};
-use super::board::open_or_create;
+use super::board::{Writes, open_or_create};
 use super::mapping::Mapping;
 use super::mix::{Kind, MIB, PAGE};
 use super::trace::Trace;
@@ -40,8 +40,9 @@ pub(super) struct Access<'a> {
     queues: Queues,
     /// Whether the process must survive a failed page fault, which truncation or a full disk can cause.
     faults_may_fail: bool,
-    /// Whether any process of the round may have a write refused.
-    writes_may_fail: bool,
+    writes: &'a Writes,
+    /// The process's number; writers come first.
+    index: usize,
 }
 
 fn describe(flags: OFlag) -> String {
@@ -55,7 +56,8 @@ impl<'a> Access<'a> {
         path: &'a Path,
         trace: &'a Trace,
         faults_may_fail: bool,
-        writes_may_fail: bool,
+        writes: &'a Writes,
+        index: usize,
     ) -> Result<Self> {
         Ok(Self {
             path,
@@ -67,7 +69,8 @@ impl<'a> Access<'a> {
             sibling: None,
             queues: Queues::default(),
             faults_may_fail,
-            writes_may_fail,
+            writes,
+            index,
         })
     }
 
@@ -134,16 +137,19 @@ impl<'a> Access<'a> {
             let file = self.descriptor(flags)?;
             // A failed write marks its pages as invalid, also those that wait in another process's pipe
             // (`page_cache_pipe_buf_confirm`). That process's transfer then ends early, or fails.
-            let may_repeat = self.writes_may_fail
-                && matches!(kind, Kind::SendfileRead | Kind::SpliceRead | Kind::CopyRead);
+            let uses_pipe = matches!(kind, Kind::SendfileRead | Kind::SpliceRead | Kind::CopyRead);
             self.trace.call(name, || {
+                let failed_before = self.writes.failed.get();
                 let first = self.read_to_buffer(kind, &file, range);
                 let is_cut = match &first {
                     Ok(count) => *count < range.len(),
                     Err(error) => error.raw_os_error() == Some(libc::EIO),
                 };
-                if may_repeat && is_cut {
-                    return self.read_to_buffer(kind, &file, range);
+                if uses_pipe && is_cut {
+                    self.writes.wait_for_running();
+                    if self.writes.failed.get() > failed_before {
+                        return self.read_to_buffer(kind, &file, range);
+                    }
                 }
                 first
             })?
@@ -217,9 +223,11 @@ impl<'a> Access<'a> {
             Kind::SendfileWrite | Kind::SpliceWrite | Kind::AioWrite | Kind::UringWrite => 0..8,
             _ => 0..0,
         };
+        let (writes, index) = (self.writes, self.index);
         self.trace.call(name, || {
             loop {
-                match self.write_to(kind, &file, offset, data) {
+                let write = || self.write_to(kind, &file, offset, data);
+                match writes.count(index, data.len(), write) {
                     Err(error)
                         if error.kind() == io::ErrorKind::Interrupted
                             && repeats.next().is_some() => {}

@@ -1,9 +1,11 @@
 //! The counters that the processes of a round share, in a mapped local file.
 
 use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use anyhow::Result;
 use memmap2::MmapRaw;
@@ -50,6 +52,42 @@ pub(super) struct Change {
     pub(super) size: Counter,
 }
 
+/// The write calls of all writers.
+#[repr(C)]
+pub(super) struct Writes {
+    calls: [Progress; WRITERS_MAX],
+    /// The calls that returned an error or a short count.
+    pub(super) failed: Counter,
+}
+
+impl Writes {
+    /// Counts a call of `writer`, which should write `length` bytes.
+    pub(super) fn count(
+        &self,
+        writer: usize,
+        length: usize,
+        call: impl FnOnce() -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        self.calls[writer].started.add(1);
+        let result = call();
+        if !result.as_ref().is_ok_and(|count| *count == length) {
+            self.failed.add(1);
+        }
+        self.calls[writer].acknowledged.add(1);
+        result
+    }
+
+    /// Waits until the calls that are running now have returned.
+    pub(super) fn wait_for_running(&self) {
+        let started = self.calls.each_ref().map(|calls| calls.started.get());
+        for (calls, started) in self.calls.iter().zip(started) {
+            while calls.acknowledged.get() < started {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+}
+
 /// Consists only of counters, which start at 0.
 #[repr(C)]
 pub(super) struct Board {
@@ -58,6 +96,7 @@ pub(super) struct Board {
     stop: Counter,
     pub(super) steps: Counter,
     pub(super) refusals: Counter,
+    pub(super) writes: Writes,
     /// Phases ranges and records: the file's size.
     pub(super) size: Progress,
     /// Phase records: the acknowledged records of each writer.
@@ -98,7 +137,7 @@ impl SharedBoard {
     }
 }
 
-pub(super) fn open_or_create(path: &Path) -> std::io::Result<File> {
+pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
     File::options()
         .read(true)
         .write(true)
