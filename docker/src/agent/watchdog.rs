@@ -73,14 +73,18 @@ impl LastStart {
     }
 }
 
+fn started_at(dir: &HostDir) -> Option<SystemTime> {
+    let socket = std::fs::metadata(dir.path(Entry::ControlSocket));
+    socket.and_then(|it| it.modified()).ok()
+}
+
 /// `source` is the host's path of `dir`. Returns if a restarted plugin is not found there: the agent must then exit,
 /// because its container may have the directory that a late disk has covered.
 pub(super) async fn watch(docker: Docker, dir: HostDir, source: &Path) -> Error {
     let (mut timer, mut last_start) = (Timer::default(), LastStart::default());
     loop {
         sleep(INTERVAL).await;
-        let socket = std::fs::metadata(dir.path(Entry::ControlSocket));
-        let fault = match last_start.observe(socket.and_then(|it| it.modified()).ok()) {
+        let fault = match last_start.observe(started_at(&dir)) {
             // The agent's main loop reports an engine that does not respond.
             None => diagnose(&docker, &dir, source).await.unwrap_or_default(),
             fault => fault,
@@ -108,9 +112,13 @@ async fn restart(
     fault: Option<Fault>,
 ) -> Result<()> {
     let lifecycle = Lifecycle::lock(docker, Some(dir)).await?;
+    // The lock's previous holder may have restarted it.
     let fault = match fault {
-        Some(Fault::RestartLoop) => fault,
-        // The lock's previous holder may have restarted it.
+        Some(Fault::RestartLoop) => {
+            let mut last_start = LastStart(started_at(dir));
+            sleep(INTERVAL).await;
+            last_start.observe(started_at(dir))
+        }
         _ => diagnose(docker, dir, source).await?,
     };
     match fault {
