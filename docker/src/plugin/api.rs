@@ -35,6 +35,18 @@ impl Request {
     }
 }
 
+/// Docker repeats a request without its body if the plugin has restarted meanwhile.
+fn check_name(method: &str, name: &str) -> Result<()> {
+    let changes_volume = matches!(
+        method.strip_prefix("/VolumeDriver."),
+        Some("Create" | "Remove" | "Mount")
+    );
+    if changes_volume && name.is_empty() {
+        bail!("Docker's request names no volume, probably because the plugin restarted; try again");
+    }
+    Ok(())
+}
+
 #[derive(Clone)]
 struct Driver {
     admission: Admission,
@@ -65,6 +77,7 @@ async fn handle(State(driver): State<Driver>, uri: Uri, body: Bytes) -> (StatusC
 impl Driver {
     async fn call(&self, method: &str, body: &[u8]) -> Result<Value> {
         let Request { name, id, opts } = Request::parse(body)?;
+        check_name(method, &name)?;
         let source = Source::writable(&name);
         Ok(match method {
             "/Plugin.Activate" => json!({"Implements": ["VolumeDriver"]}),
@@ -119,6 +132,14 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_requests_about_all_volumes_may_be_empty() {
+        let name = Request::parse(b"").unwrap().name;
+        assert!(check_name("/VolumeDriver.Mount", &name).is_err());
+        assert!(check_name("/VolumeDriver.List", &name).is_ok());
+        assert!(check_name("/VolumeDriver.Mount", "db").is_ok());
+    }
 
     #[test]
     fn damaged_requests_are_refused_without_a_panic() {
