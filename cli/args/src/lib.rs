@@ -314,7 +314,7 @@ pub enum SettingsCommand {
     Set {
         /// The setting's name; `polyfs settings get` lists them.
         name: String,
-        /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s.
+        /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s. For `replicas`, `default` withdraws your choice.
         #[arg(allow_hyphen_values = true)]
         value: String,
         /// Do not ask before a risky change, such as fewer replicas.
