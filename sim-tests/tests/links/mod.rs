@@ -103,6 +103,18 @@ fn transactions_commit_at_a_distance() {
     });
 }
 
+/// The first change of voters takes two round trips, and the first node is indispensable until it ends.
+#[test]
+fn a_new_cluster_survives_a_failure_as_soon_as_its_status_is_ok() {
+    for seed in support::wanted(1..9) {
+        World::run(seed, async move |world| {
+            let cluster = ShapedCluster::form(world, shape(10, 300)).await;
+            let took = cluster.isolate_master().await;
+            assert!(took < Duration::from_secs(6), "{took:?}");
+        });
+    }
+}
+
 #[test]
 fn a_distant_cluster_fails_over_and_catches_up_with_one_snapshot() {
     on(shape(10, 300), async |cluster| {
@@ -116,6 +128,7 @@ fn a_distant_cluster_fails_over_and_catches_up_with_one_snapshot() {
         cluster.write("meanwhile", 8).await;
         cluster.converge().await;
         let sent = (cluster.bytes_sent().1 - before) >> 20;
+        println!("the nodes sent {sent} MiB");
         assert!(sent <= 12 + 2 * 8 + 3, "the nodes sent {sent} MiB");
         cluster.verify("missed", 12).await;
     });

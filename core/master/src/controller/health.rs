@@ -263,11 +263,15 @@ impl Survey<'_> {
             } else {
                 1
             };
-            let should = match info.goal.is_raised {
-                true => info.target_voters.min(all).max(least),
+            let needed = |voters: usize| match info.goal.is_raised {
+                true => info.target_voters.min(voters).max(least),
                 false => info.target_voters.max(least),
             };
-            tally.under_replicated += usize::from(live - unhealthy < should);
+            // Until a joint change is committed, the group still depends on its old voters, which the state records.
+            let old = info.replicas.iter().filter(|held| held.role == Role::Voter);
+            let (should, old) = (needed(all), old.count());
+            let is_growing = leader.report.joint && old < needed(old);
+            tally.under_replicated += usize::from(live - unhealthy < should || is_growing);
             tally.single_vote += usize::from(all == 1 && should > 1 && self.has_several_nodes());
         }
         tally
