@@ -201,7 +201,7 @@ pub enum Event<T> {
     Polled,
     /// A timer has expired.
     Tick,
-    /// FSYNC has arrived. Its caller holds the inode's lock, and has waited for all write-back.
+    /// FSYNC, or a COPY_FILE_RANGE into the file, has arrived. Its caller holds the inode's lock, and has waited for all write-back.
     Synced,
     /// The reply that is being sent lets a program write through the page cache with this handle.
     Writable(Handle),

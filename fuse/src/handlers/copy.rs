@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, ReplyWrite};
 use polyfs_client::port::Signal;
-use polyfs_page_cache::{Access, Outcome};
+use polyfs_page_cache::{Access, Event, Outcome};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, CopySource, Handle, Reply};
 
@@ -37,6 +37,8 @@ pub(crate) struct RangeCopy {
 
 impl RangeCopy {
     pub(crate) fn start(mut self, cx: &Context, reply: ReplyWrite) {
+        // Otherwise the kernel's fallback would look zeroed by the write-back that has just ended, and fail with EINTR.
+        cx.pages.handle(self.ino, Event::Synced);
         let size = || {
             cx.client
                 .cached_size(self.source.ino)

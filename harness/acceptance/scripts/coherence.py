@@ -510,6 +510,18 @@ def id_mapped_mount(a: Path, b: Path) -> None:
         assert_owner(name, 7, 8)
 
 
+def copy_of_zeros_extends_a_dirty_page(a: Path, _: Path) -> None:
+    a.with_suffix(".source").write_bytes(bytes(1000))
+    with a.with_suffix(".source").open("rb") as source, a.open("w+b", buffering=0) as target:
+        target.write(b"a" * 100)
+        with mmap.mmap(target.fileno(), 100) as mapping:
+            mapping[0] = ord("b")
+        # `os.copy_file_range` would repeat the call after EINTR.
+        copied = LIBC.copy_file_range(source.fileno(), None, target.fileno(), None, ctypes.c_size_t(1000), 0)
+        assert copied == 1000, os.strerror(ctypes.get_errno())
+    assert a.read_bytes() == b"b" + b"a" * 99 + bytes(1000)
+
+
 TESTS = [
     closed_file_keeps_its_pages,
     id_mapped_mount,
@@ -528,6 +540,7 @@ TESTS = [
     faulting_io_uring_write_changes_nothing,
     io_uring_truncates_to_an_outdated_size,
     mapping_shows_own_write,
+    copy_of_zeros_extends_a_dirty_page,
     reads_during_remote_appends,
     reads_while_both_append,
     direct_reads_while_both_append,
