@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from docker_hosts import output, passed, sh, timed, until
@@ -274,13 +275,13 @@ def fail_over(nodes: list[Node], ledger: Ledger) -> None:
         ledger.verify()
 
 
-def start_postgres(nodes: list[Node]) -> Ledger:
+def start_postgres(nodes: list[Node], checkout: Path = REPOSITORY) -> Ledger:
     sh(SERVERS)
     image = build_image("servers", "postgres:17", Entrypoint=["docker-entrypoint.sh"])
     for node in nodes:
         node.load(image)
     sh("kubectl create secret generic postgres --from-literal=password=test")
-    sh(f"kubectl apply -f {REPOSITORY}/kubernetes/examples/postgres.yml")
+    sh(f"kubectl apply -f {checkout}/kubernetes/examples/postgres.yml")
     ledger = Ledger()
     ledger.connect()
     return ledger

@@ -180,10 +180,10 @@ def check_monitor(nodes: list[Node]) -> None:
     passed("the ServiceMonitor leads to the metrics of volumes")
 
 
-def start_workloads(nodes: list[Node]) -> Ledger:
+def start_workloads(nodes: list[Node], checkout: Path = REPOSITORY) -> Ledger:
     await_health(3)
     apply(claim("shared", RWX), pod("writer", "shared", WRITER))
-    ledger = start_postgres(nodes)
+    ledger = start_postgres(nodes, checkout)
     await_pods("writer")
     return ledger
 
@@ -277,7 +277,7 @@ def from_release(nodes: list[Node], commit: str, is_adopted: bool) -> None:
     sh(documented("Settings", 0, **{"20%": HEADROOM}))
     settings = get("configmaps", "polyfs-settings", "polyfs")
     sh("sed s/:latest/:released/ source/kubernetes/polyfs.yml | kubectl apply -f -")
-    ledger = start_workloads(nodes)
+    ledger = start_workloads(nodes, Path("source"))
     level = feature_level()
     load_next_release(nodes)
     Path("values.yaml").write_text("image: {tag: next}")
