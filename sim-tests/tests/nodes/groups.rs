@@ -411,31 +411,27 @@ fn small_writes_do_not_fill_the_log_of_a_full_follower() {
 }
 
 /// A follower keeps the entries that it has applied until its log is short of segments.
-async fn with_a_full_follower_and_a_long_log(seed: u64) -> (Cluster, u64, u64) {
-    let mut log = store_config().log;
-    log.segments_initial = 4;
-    let cluster = Cluster::masterless_with_log(seed, log.clone()).await;
-    cluster.put(0, 0, Bytes::new()).await;
-    cluster.create_region(META, Space::Meta).await;
-    let leader = cluster.leader(GROUP).expect("somebody leads");
-    for key in 1..log.segment_bytes / (36 << 10) {
-        cluster.put(key, 1, vec![9; 32 << 10].into()).await;
-    }
-    // A checkpoint is due within a minute. The writes keep the group awake.
-    for _ in 0..70 {
-        cluster.put(0, 0, Bytes::new()).await;
-        time::sleep(Duration::from_secs(1)).await;
-    }
-    let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    leave_free(&cluster.dirs[&full], 64 << 10);
-    (cluster, full, other)
-}
-
 #[test]
 fn applied_entries_do_not_fill_the_log_of_a_full_follower() {
     once(async || {
-        let (mut cluster, full, other) = with_a_full_follower_and_a_long_log(84).await;
-        for key in 1_000..1_600 {
+        let mut log = store_config().log;
+        log.segments_initial = 9;
+        let four_segments = 4 * log.segment_bytes / (36 << 10);
+        let mut cluster = Cluster::masterless_with_log(84, log).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.create_region(META, Space::Meta).await;
+        for key in 1..four_segments {
+            cluster.put(key, 1, vec![9; 32 << 10].into()).await;
+        }
+        // A checkpoint is due within a minute. The writes keep the group awake.
+        for _ in 0..70 {
+            cluster.put(0, 0, Bytes::new()).await;
+            time::sleep(Duration::from_secs(1)).await;
+        }
+        let leader = cluster.leader(GROUP).expect("somebody leads");
+        let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        leave_free(&cluster.dirs[&full], 64 << 10);
+        for key in 1_000..1_200 {
             cluster.put(key, 1, vec![9; 32 << 10].into()).await;
         }
         time::sleep(Duration::from_secs(2)).await;
