@@ -11,6 +11,7 @@
 mod every_order;
 mod idle;
 mod placed;
+mod seen_writes;
 mod settled;
 pub mod smallest;
 
@@ -49,10 +50,14 @@ pub enum Verdict {
 
 /// The most states that a search tries.
 const STATES_MAX: usize = 1_000_000;
+/// The same for a search that another will follow. One that never backtracks needs less than one for each event.
+const QUICK_STATES_PER_EVENT: usize = 2;
 
 struct Search<'a> {
     events: &'a [Event],
     settled: Settled,
+    /// Calls with unknown outcomes that are tried first instead of last.
+    early: &'a BTreeSet<usize>,
     tried: HashSet<u64, std::hash::RandomState>,
     longest: usize,
     /// The state at the end of the longest order, and the events that could not follow it.
@@ -64,9 +69,24 @@ struct Search<'a> {
 pub fn check(start: &Tree, history: &History) -> Verdict {
     let history = history.in_order();
     let events = history.events();
+    // Only the order of the search differs, so each gives the same verdict if it ends.
+    let (none, seen) = (BTreeSet::new(), seen_writes::of(events));
+    if !seen.is_empty() {
+        for early in [&none, &seen] {
+            match search(start, events, early, QUICK_STATES_PER_EVENT * events.len()) {
+                Verdict::TooHard { .. } => {}
+                verdict => return verdict,
+            }
+        }
+    }
+    search(start, events, &none, STATES_MAX)
+}
+
+fn search(start: &Tree, events: &[Event], early: &BTreeSet<usize>, states_max: usize) -> Verdict {
     let mut search = Search {
         events,
         settled: Settled::of(events),
+        early,
         tried: HashSet::default(),
         longest: 0,
         stuck: None,
@@ -76,7 +96,7 @@ pub fn check(start: &Tree, history: &History) -> Verdict {
         if frame.placed.is_complete(events) {
             return Verdict::Linearizable;
         }
-        if search.tried.len() > STATES_MAX {
+        if search.tried.len() > states_max {
             return Verdict::TooHard {
                 longest: search.longest,
                 stuck: search.explain(),
@@ -274,11 +294,16 @@ impl Search<'_> {
                 continue;
             }
             tree.keep_hashes();
-            let next = frame.with(number, tree, self.events);
+            let mut next = frame.with(number, tree, self.events);
             let state = (&next.tree, &next.placed, &next.idle);
             let state = self.tried.hasher().hash_one(state);
             if self.tried.insert(state) {
                 self.remember(&next);
+                if !self.early.is_empty() {
+                    let unknown = next.placed.candidates(self.events).unknown.into_iter();
+                    let early = unknown.filter(|number| self.early.contains(number));
+                    next.candidates.extend(early.rev());
+                }
                 return Some(next);
             }
         }
@@ -403,6 +428,17 @@ mod tests {
         history.end(made, Ok(Reply::Created(attr(7, 0), Handle(1))));
         build(&mut history);
         check(&Tree::new(ROOT, 0o755, 0, 0), &history)
+    }
+
+    #[test]
+    fn only_unknown_writes_that_a_later_read_returns_are_tried_early() {
+        let mut history = History::default();
+        history.invoke(A, write(7, b"returned"));
+        history.invoke(A, write(7, b"vanished"));
+        history.invoke(A, write(8, b"returned"));
+        let seen = history.invoke(B, read(7));
+        history.end(seen, data(b"..returned"));
+        assert_eq!(seen_writes::of(history.events()), BTreeSet::from([0]));
     }
 
     #[test]
