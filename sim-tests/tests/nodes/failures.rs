@@ -201,7 +201,9 @@ fn a_lost_quorum_is_a_timely_error_and_service_resumes() {
 fn an_outage_of_the_whole_network_ends_no_session() {
     once(async || {
         let cluster = three(60).await;
-        let mount = cluster.mount(2).await;
+        // A mount on the master's node would go on renewing its session.
+        let master = cluster.leader(GroupId::MASTER).expect("there is one");
+        let mount = cluster.mount(master % 3 + 1).await;
         let dir = mount.make_dir("dir").await;
         let living = || {
             let node = cluster.leader(GroupId::MASTER).expect("there is one");

@@ -295,10 +295,15 @@ fn a_term_that_one_leader_uses_twice_is_found() {
 fn a_peer_that_saw_the_lost_writes_prevents_the_fork() {
     once(async || {
         let mut cluster = three_nodes(1, Levels::BUILD).await;
+        // A new session causes a checkpoint, which would save the peers' positions too.
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "first", b"first").await;
+        wait(10).await;
         let image = snapshot(&cluster.dirs[&2]);
-        write(&cluster, 1, "seen", 1).await;
+        mount.write(mount.root, "seen", b"seen").await;
         wait(3).await;
         cluster.kill(3).await;
+        drop(mount);
         write(&cluster, 1, "unseen", 3).await;
         restore(&mut cluster, image).await;
         cluster.start(3).await;

@@ -157,8 +157,9 @@ impl Hunt<'_> {
     fn must_have_failed(&self, finished: &Finished) -> Result<()> {
         let planted = self.planted;
         let ran = tests_run(&finished.text);
+        // A failed seed ends the test, perhaps before its count has arrived through the other pipe.
         ensure!(
-            ran > 0,
+            ran > 0 || first_seed(&finished.text).is_some(),
             "no test of {} is named like `{}`:\n{}",
             planted.package,
             planted.test,
