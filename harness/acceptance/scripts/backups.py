@@ -102,6 +102,11 @@ as "$B/pg_amcheck" -h "$S" --install-missing --heapallindexed --parent-check pos
 halt immediate"""
 
 
+def sealable_bytes(size: int) -> bytes:
+    """Random bytes that all count as sealed: a block omits its trailing zeros."""
+    return random.randbytes(size).replace(b"\0", b"\1")
+
+
 class Cluster:
     """The nodes and mounts around the waypoint at 127.0.`net`.1."""
 
@@ -384,7 +389,7 @@ def check_faults() -> None:
     cluster, url = Cluster(1, 4), Tree("repository").url
     tree = cluster.create("data", "--erasure-after 1s")
     for name in "abc":
-        tree.put(name, random.randbytes(6 * MIB))
+        tree.put(name, sealable_bytes(6 * MIB))
 
     def back_up(volume: str, root: Path, read_max: int) -> None:
         done = backup(f"create {volume} {url}")

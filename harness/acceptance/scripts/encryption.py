@@ -19,7 +19,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
-from backups import MIB, Cluster, assert_equal, listing, main
+from backups import MIB, Cluster, assert_equal, listing, main, sealable_bytes
 from mirror_targets import Tree, sh, start, until
 from mirrors import BINARY, CASE, passed, run, spawn, stop
 
@@ -102,7 +102,7 @@ def write_durably(path: Path, content: bytes) -> None:
 
 def scattered(text: bytes, size: int) -> bytes:
     """Random bytes with the text in every 4 KiB, and so in every data shard."""
-    blocks = (text + random.randbytes(4096 - len(text)) for _ in range(size // 4096))
+    blocks = (text + sealable_bytes(4096 - len(text)) for _ in range(size // 4096))
     return b"".join(blocks)
 
 
