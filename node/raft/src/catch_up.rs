@@ -21,6 +21,7 @@ use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::state::StoreError;
 
+use crate::consensus::read_state;
 use crate::holding::Holding;
 use crate::snapshot::{DISK_FULL_KEPT, Snapshot, SnapshotOf};
 use crate::staging::{self, Overlay, PATCH_CHUNKS_MAX, RANGE_KEYS, remnants};
@@ -304,7 +305,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
         let Progress { received, .. } = std::mem::take(&mut *self.progress.lock());
         self.state.gate.offer(staged, meta.last_log_id);
         // An entry that is committed and not yet applied would change the base first.
-        let committed = raft.with_raft_state(|state| state.local_committed().map(|id| id.index()));
+        let committed = read_state(raft, |state| state.local_committed().map(|id| id.index()));
         let mut vote = None;
         if committed.await.is_ok_and(|it| it <= staged.applied) {
             let snapshot = Snapshot::Known;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use openraft::RaftState;
 use openraft::errors::Fatal;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::TypeConfigExt as _;
@@ -35,6 +36,17 @@ pub type Metrics<R> = WatchReceiverOf<TypeConfig<R>, RaftMetrics<TypeConfig<R>>>
 pub type Roles<R> = WatchReceiverOf<TypeConfig<R>, RaftServerMetrics<TypeConfig<R>>>;
 type Failure<R> = Fatal<TypeConfig<R>>;
 
+/// Reads an instance's state, after its earlier requests. Unlike `Raft::with_raft_state`, this logs no error if it is cancelled.
+pub(crate) async fn read_state<R: Runtime, T: Send + 'static>(
+    raft: &Raft<R>,
+    read: impl FnOnce(&RaftState<TypeConfig<R>>) -> T + Send + 'static,
+) -> Result<T, Failure<R>> {
+    let (sender, receiver) = oneshot::channel();
+    let request = move |state: &RaftState<_>| drop(sender.send(read(state)));
+    raft.external_request(request).await?;
+    receiver.await.map_err(|_| Fatal::Stopped)
+}
+
 /// The inputs for creating an instance.
 pub(super) struct Parts<R: Runtime> {
     pub(super) group: GroupId,
@@ -56,7 +68,7 @@ impl<R: Runtime> Parts<R> {
         let (networks, state) = ((self.networks)(), self.state.clone());
         let config = if led { config_to_resume() } else { config() };
         let raft = Raft::new(self.id.0, config, networks, self.log.clone(), state).await?;
-        raft.with_raft_state(|_| ()).await?;
+        read_state(&raft, |_| ()).await?;
         Ok(raft)
     }
 }

@@ -12,6 +12,7 @@ use polyfs_net::wire::NodeIdentity;
 use polyfs_replication::failover::{Action, Failover, Input};
 use polyfs_schema::ids::ReplicaId;
 
+use super::consensus::read_state;
 use super::replica::Replica;
 use super::types::{Vote, plain_vote};
 
@@ -71,7 +72,7 @@ async fn drive<R: Runtime>(
             }
             Action::WaiveLease => Input::WaiverRefused,
             Action::ReadReplica => {
-                let current = raft.as_ref()?.with_raft_state(|state| *state.vote_ref());
+                let current = read_state(raft.as_ref()?, |state| *state.vote_ref());
                 Input::Replica {
                     vote: plain_vote(current.await.ok()?),
                     can_campaign: !replica.is_broken() && !replica.is_held_back(),

@@ -14,6 +14,7 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::planted;
 
+use crate::consensus::read_state;
 use crate::inbound::may_acknowledge;
 use crate::state::GroupState;
 use crate::types::TypeConfig;
@@ -38,7 +39,7 @@ pub(crate) async fn append<R: Runtime>(
     }
 
     // Raft renews the leader's lease when it accepts the request, and grants no vote until that has expired.
-    let is_accepted = std::pin::pin!(raft.with_raft_state(move |raft| {
+    let is_accepted = std::pin::pin!(read_state(raft, move |raft| {
         *raft.vote_ref() == vote && raft.vote_last_modified() >= Some(arrived)
     }));
     // The metrics have the last vote that was synced. Raft may have yet to report a conflict, so the terms are compared too.

@@ -37,7 +37,7 @@ use thiserror::Error;
 use super::acknowledged::has_lost_acknowledged;
 use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
-use super::consensus::{Consensus, Metrics, Parts, Raft};
+use super::consensus::{Consensus, Metrics, Parts, Raft, read_state};
 use super::fork_guard::ForkGuard;
 use super::heartbeat;
 use super::hold::Hold;
@@ -222,7 +222,7 @@ impl<R: Runtime> Replica<R> {
         state.begin();
         // From the log: the state may be as old as its last checkpoint.
         let raft = consensus.raft();
-        let voters = raft.with_raft_state(|state| {
+        let voters = read_state(&raft, |state| {
             let voters = state.membership_state.effective().voter_ids();
             voters.collect::<Vec<_>>()
         });
