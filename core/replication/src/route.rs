@@ -39,7 +39,7 @@ const FLAP_WITHIN: Duration = Duration::from_secs(60);
 const RESTORE_BACKOFF: Backoff = Backoff::millis(2_000, 60_000);
 /// About an hour of such dials.
 const RESTORES_MAX: u32 = 64;
-/// A search asks this many connected nodes, and as many others.
+/// A search asks this many connected nodes, and as many others. Connected nodes make up for a lack of others.
 const ASKED_MAX: usize = 3;
 /// With this many connected candidates, a search dials no others.
 const CONNECTED_ENOUGH: usize = 8;
@@ -448,11 +448,14 @@ pub fn choose_relays(
     others: &[NodeId],
 ) -> Vec<NodeId> {
     let mut chosen = Vec::from_iter(proven);
-    let dials = connected.len() < CONNECTED_ENOUGH;
-    for nodes in [connected, if dials { others } else { &[] }] {
+    let (others, spare) = match connected.len() < CONNECTED_ENOUGH {
+        true => (others, ASKED_MAX.saturating_sub(others.len())),
+        false => (&[][..], 0),
+    };
+    for (nodes, count) in [(connected, ASKED_MAX + spare), (others, ASKED_MAX)] {
         let len = nodes.len().max(1);
-        let first = salt as usize % len + round as usize % len * ASKED_MAX;
-        let turn = (0..nodes.len().min(ASKED_MAX)).map(|index| nodes[(first + index) % len]);
+        let first = salt as usize % len + round as usize % len * count;
+        let turn = (0..nodes.len().min(count)).map(|index| nodes[(first + index) % len]);
         chosen.extend(turn.filter(|node| Some(*node) != proven));
     }
     chosen

@@ -5,6 +5,8 @@
 //!        ◀─ Opened ─       ◀─── Opened ───
 //!        ◀───── Frame: the handshake, and then the connection ─────▶
 //! ```
+//!
+//! The payload of the first four messages is padding, whose length each hop repeats. It tests the path with large packets.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;

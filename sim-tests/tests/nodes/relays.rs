@@ -102,6 +102,18 @@ async fn outsider(cluster: &Cluster, machine: &str, through: u64) -> Access<SimR
     Access::outside(host, finder).await.expect("it connects")
 }
 
+async fn mount_outside(cluster: &Cluster, machine: &str, through: u64) -> Mount {
+    let config = ClientConfig {
+        volume: "default".into(),
+        read_only: false,
+        write_back_bytes_max: 64 << 20,
+    };
+    let access = outsider(cluster, machine, through).await;
+    let opened = polyfs_driver::open_through(access, config).await;
+    let (client, root) = opened.expect("it mounts");
+    Mount { client, root }
+}
+
 /// Creates a file and locks it.
 async fn lock(mount: &Mount, name: String) -> Ino {
     mount.write(mount.root, &name, b"locked").await;
@@ -204,15 +216,8 @@ fn a_mount_that_loses_only_the_leader_goes_on_and_returns() {
     each(0..5, async |seed| {
         let (cluster, fault) = (grown(seed, 3).await, FAULTS[usize::try_from(seed).unwrap()]);
         let leader = cluster.leader(GroupId::MASTER).unwrap();
-        let access = outsider(&cluster, "laptop", leader).await;
-        let config = ClientConfig {
-            volume: "default".into(),
-            read_only: false,
-            write_back_bytes_max: 64 << 20,
-        };
-        let opened = polyfs_driver::open_through(access.clone(), config).await;
-        let (client, root) = opened.expect("it mounts");
-        let mounts = [Mount { client, root }, cluster.mount(leader).await];
+        let laptop = mount_outside(&cluster, "laptop", leader).await;
+        let mounts = [laptop, cluster.mount(leader).await];
         let node = name(leader);
         let longest = work_during(&mounts, break_link(&cluster, "laptop", &node, fault)).await;
         assert!(longest <= PAUSE_MAX, "{fault:?}: {longest:?}");
@@ -226,6 +231,31 @@ fn a_mount_that_loses_only_the_leader_goes_on_and_returns() {
         network.set_frame_limit(&fabric.machine("laptop"), &fabric.machine(&node), None);
         sleep_ms(25_000).await;
         assert!(relayed().is_empty(), "{fault:?}");
+    });
+}
+
+/// Its appends are small and still arrive. Only its responses to reads are lost, on whichever connection carries them.
+#[test]
+fn a_leader_that_cannot_send_large_packets_is_replaced() {
+    each(0..3, async |seed| {
+        let cluster = grown(seed, 5).await;
+        let leader = cluster.leader(GroupId::MASTER).unwrap();
+        let writer = mount_outside(&cluster, "writer", leader).await;
+        let reader = mount_outside(&cluster, "reader", leader).await;
+        let mut content = vec![1; 3_000];
+        writer.write(writer.root, "log", &content).await;
+        let others = (1..=5).filter(|it| *it != leader).map(name);
+        for other in others.chain(["writer".into(), "reader".into()]) {
+            break_link(&cluster, &name(leader), &other, Fault::DropsLargePackets).await;
+        }
+        for round in 2..10 {
+            let began = time::Instant::now();
+            content[..24].fill(round);
+            writer.overwrite("log", 0, &content[..24]).await;
+            assert!(reader.read_only(reader.root, "log").await == content);
+            let took = began.elapsed();
+            assert!(took <= PAUSE_MAX, "seed {seed}: calls waited for {took:?}");
+        }
     });
 }
 

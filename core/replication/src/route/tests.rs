@@ -263,6 +263,17 @@ fn after_any_faults_a_reachable_peer_is_reached() {
 }
 
 #[test]
+fn one_search_asks_all_nodes_of_a_small_cluster() {
+    let nodes = Vec::from_iter((1..=6).map(NodeId));
+    for connected in 3..=6 {
+        let (connected, others) = nodes.split_at(connected);
+        let mut chosen = choose_relays(0, 77, None, connected, others);
+        chosen.sort_unstable();
+        assert_eq!(chosen, nodes);
+    }
+}
+
+#[test]
 fn searches_are_small_and_cover_all_candidates() {
     let nodes = Vec::from_iter((1..=300).map(NodeId));
     for connected in [0, 2, 7, 8, 300] {

@@ -13,6 +13,7 @@ use polyfs_replication::route::Input;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::planted;
 use polyfs_schema::relay::{Endpoint, Routes, TunnelId, TunnelMessage, relayed_principal};
 use polyfs_schema::security::Principal;
 
@@ -23,6 +24,9 @@ use crate::wire::Message;
 
 /// More than a jumbo frame, and less than bulk data.
 static ECHO: [u8; 10_000] = [0; 10_000];
+/// Pads the messages that open a tunnel around a stalled connection. It exceeds an Ethernet frame, and is shorter than
+/// [`ECHO`] because a search sends several at once.
+const PADDING_BYTES: usize = 2_000;
 
 /// A tunnel whose target awaits a handshake.
 pub(super) struct Offer {
@@ -113,11 +117,12 @@ impl<R: Runtime> Links<R> {
             let _ = from.send(&Message::Tunnel { id, body }, payload);
         };
         let accept = || self.inner.me.and_then(|_| from.tunnel(id));
+        let padding = Bytes::from_static(&ECHO[..payload.len().min(PADDING_BYTES)]);
         match body {
             TunnelMessage::Echo if payload.len() <= ECHO.len() => close(vec![payload]),
             TunnelMessage::Open { to } => match accept() {
                 Some(tunnel) => {
-                    let relayed = self.clone().relay(Arc::clone(from), tunnel, to);
+                    let relayed = self.clone().relay(Arc::clone(from), tunnel, to, padding);
                     self.inner.runtime.spawn(relayed);
                 }
                 None => close(vec![]),
@@ -128,7 +133,13 @@ impl<R: Runtime> Links<R> {
                     && let Some(principal) = relayed_principal(from.principal(), principal, mode)
                     && let Some(tunnel) = accept()
                 {
-                    return self.accept_tunnel(relay.node, tunnel, origin, principal);
+                    let opened = TunnelMessage::Opened {
+                        principal: Principal::Plaintext,
+                    };
+                    if tunnel.send(opened, padding).is_ok() {
+                        self.accept_tunnel(relay.node, tunnel, origin, principal);
+                    }
+                    return;
                 }
                 close(vec![]);
             }
@@ -138,12 +149,6 @@ impl<R: Runtime> Links<R> {
 
     /// The target's part.
     fn accept_tunnel(&self, relay: NodeId, tunnel: Tunnel, origin: Endpoint, principal: Principal) {
-        let opened = TunnelMessage::Opened {
-            principal: Principal::Plaintext,
-        };
-        if tunnel.send(opened, Bytes::new()).is_err() {
-            return;
-        }
         let from = match origin {
             // Others read the host from a socket address.
             Endpoint::Client(host) => host
@@ -169,7 +174,7 @@ impl<R: Runtime> Links<R> {
     }
 
     /// The relay's part. Nothing from the origin is sent anywhere before a member has identified itself as `to`.
-    async fn relay(self, from: Arc<Conn>, mut origin: Tunnel, to: NodeId) {
+    async fn relay(self, from: Arc<Conn>, mut origin: Tunnel, to: NodeId, padding: Bytes) {
         let conn = match select(pin!(self.reach_directly(to)), pin!(origin.next())).await {
             Either::Left((conn, _)) => conn,
             Either::Right(_) => return,
@@ -184,7 +189,7 @@ impl<R: Runtime> Links<R> {
             origin: self.endpoint_of(&from),
             principal: from.principal(),
         };
-        let Some(mut target) = self.open_tunnel(&conn, incoming, Bytes::new()) else {
+        let Some(mut target) = self.open_tunnel(&conn, incoming, padding.clone()) else {
             return;
         };
         loop {
@@ -201,7 +206,7 @@ impl<R: Runtime> Links<R> {
                 }
                 Either::Right(Some((TunnelMessage::Opened { .. }, _))) => {
                     let principal = conn.principal();
-                    origin.send(TunnelMessage::Opened { principal }, Bytes::new())
+                    origin.send(TunnelMessage::Opened { principal }, padding.clone())
                 }
                 Either::Left(_) | Either::Right(_) => return,
             };
@@ -214,7 +219,12 @@ impl<R: Runtime> Links<R> {
     /// The origin's part: asks one node to relay.
     pub(super) async fn request_offer(&self, relay: NodeId, to: NodeId) -> Option<Offer> {
         let conn = self.reach_directly(relay).await?;
-        let mut tunnel = self.open_tunnel(&conn, TunnelMessage::Open { to }, Bytes::new())?;
+        // A host that loses large packets must not get one new connection after another. Each would carry heartbeats until it
+        // stalled too, and so keep the host's leaders in place.
+        let live = self.inner.peers.lock().get(&to)?.live();
+        let is_padded = live.is_some() && !planted!("offers_ignore_large_packets");
+        let padding = Bytes::from_static(&ECHO[..if is_padded { PADDING_BYTES } else { 0 }]);
+        let mut tunnel = self.open_tunnel(&conn, TunnelMessage::Open { to }, padding)?;
         match tunnel.next().await?.0 {
             TunnelMessage::Opened { principal } => {
                 let mode = self.inner.runtime.net().tls_mode();
