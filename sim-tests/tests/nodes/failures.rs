@@ -200,30 +200,64 @@ fn a_lost_quorum_is_a_timely_error_and_service_resumes() {
 #[test]
 fn an_outage_of_the_whole_network_ends_no_session() {
     once(async || {
-        let cluster = three(60).await;
+        let mut cluster = three(60).await;
         // A mount on the master's node would go on renewing its session.
         let master = cluster.leader(GroupId::MASTER).expect("there is one");
-        let mount = cluster.mount(master % 3 + 1).await;
+        let (host, third) = (master % 3 + 1, (master + 1) % 3 + 1);
+        let mount = cluster.mount(host).await;
+        // The only session of a volume would be retained anyway.
+        let _other = cluster.mount(host).await;
         let dir = mount.make_dir("dir").await;
-        let living = || {
+        let living = |cluster: &Cluster| {
             let node = cluster.leader(GroupId::MASTER).expect("there is one");
             let sessions = cluster.state(node).sessions;
             let living = sessions.into_iter().filter(|(_, session)| !session.ended);
             living.map(|(id, _)| id).collect::<Vec<_>>()
         };
-        let before = living();
-        assert_eq!(before.len(), 1);
+        let before = living(&cluster);
+        assert_eq!(before.len(), 2);
         let wires = [(1, 2), (1, 3), (2, 3)];
         for (a, b) in wires {
             cluster.fabric.cut(&name(a), &name(b), true);
         }
+        cluster.kill(third).await;
         time::sleep(Duration::from_secs(20)).await;
+        // A restarted voter begins no election at first, so the master keeps its term and its timers.
+        cluster.fabric.heal(&name(master), &name(third));
+        cluster.start(third).await;
+        time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(cluster.leader(GroupId::MASTER), Some(master));
         for (a, b) in wires {
             cluster.fabric.heal(&name(a), &name(b));
         }
         time::sleep(Duration::from_secs(15)).await;
         mount.write(dir, "after", b"after").await;
-        assert_eq!(living(), before);
+        assert_eq!(living(&cluster), before);
+    });
+}
+
+#[test]
+fn followers_whose_logs_hang_still_acknowledge_heartbeats() {
+    once(async || {
+        let cluster = three(61).await;
+        let master = cluster.leader(GroupId::MASTER).expect("there is one");
+        let replica = cluster.nodes[&master].replica(GroupId::MASTER);
+        let replica = replica.expect("it leads");
+        let followers = [master % 3 + 1, (master + 1) % 3 + 1].map(name);
+        for follower in &followers {
+            cluster
+                .fabric
+                .stall_lane(follower, polyfs_net::runtime::Lane::Log);
+        }
+        let check = async {
+            time::sleep(Duration::from_secs(4)).await;
+            assert!(replica.hears_majority(), "the leader has lost its quorum");
+            for follower in &followers {
+                cluster.fabric.resume_disk(follower);
+            }
+        };
+        // The entry of the new session waits for those logs.
+        futures::future::join(cluster.mount(master), check).await;
     });
 }
 

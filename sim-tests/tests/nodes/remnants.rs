@@ -385,7 +385,7 @@ fn a_remnant_is_deleted_when_the_node_loses_its_copy_or_the_volume_is_purged() {
     });
 }
 
-/// A voter stays a member throughout, so the map never shows that its base is obsolete.
+/// A replica whose difference does not fit is rebuilt, in the space of its base.
 #[test]
 fn a_missed_child_converges_on_a_nearly_full_disk() {
     once(async || {
@@ -401,8 +401,9 @@ fn a_missed_child_converges_on_a_nearly_full_disk() {
             chunks.expect("it is readable")
         };
         let children = regions(&scene.cluster, &scene.volume).split_off(1);
-        let chunks = children.iter().map(chunks_of).max_by_key(Vec::len);
-        let (chunks, mut changed) = (chunks.expect("the region has split"), 0);
+        let child = children.into_iter().max_by_key(|it| chunks_of(it).len());
+        let child = child.expect("the region has split");
+        let (chunks, mut changed) = (chunks_of(&child), 0);
         for file in (0..LARGE_FILES).map(|it| format!("large{it}")) {
             let ino = look_up(&mount, &file).await.expect("it exists").ino;
             if chunks.iter().any(|it| key::number(&it.0, 0) == Some(ino.0)) {
@@ -417,6 +418,14 @@ fn a_missed_child_converges_on_a_nearly_full_disk() {
         leave_free(dir, 2 * HEADROOM);
         dir.set_headroom(HEADROOM);
         leave_free(dir, 2 * HEADROOM + (1 << 20) - node.room().free);
+        until("the child is created", &|| node.replica(child).is_some()).await;
+        let used = scene.used_bytes();
+        until("the child is removed", &|| node.replica(child).is_none()).await;
+        wait(2).await;
+        assert!(
+            scene.used_bytes() + HEADROOM < used,
+            "the base outlives its replica"
+        );
         scene.await_children().await;
         // Status rightly warns of so full a disk.
         leave_free(dir, 1 << 30);

@@ -185,12 +185,24 @@ async fn until_healthy(cluster: &Cluster) {
 fn a_crashed_exclusive_writer_keeps_no_files_of_other_volumes() {
     check_reaching(&[], 3, &[], |workload| {
         Box::pin(async {
-            let volume = workload.create_volume("data", false, true).await;
-            let edits = workload.draw_file(volume, SMALL);
-            workload.save(volume, edits).await;
-            workload.cluster.sleep_ms(3_000).await;
-            drop(workload.take_mount(volume).await);
-            use_bystander(&workload.cluster, false).await;
+            let cluster = &workload.cluster;
+            let volume = cluster.admin.create_volume("data", false, true).await.id;
+            let writer = mount(cluster, "data").await;
+            // Only the regions that it has used keep files for it.
+            for number in 0..32 {
+                let made = writer.make_dir(&format!("/{number}")).await;
+                made.expect("mkdir succeeds");
+            }
+            cluster.sleep_ms(3_000).await;
+            drop(writer);
+            use_bystander(cluster, false).await;
+            let state = cluster.master_state().await;
+            let mut sessions = state.sessions.values();
+            assert!(
+                sessions.any(|it| it.volume == volume && !it.ended),
+                "the deletions ended the writer's session"
+            );
+            cluster.admin.purge(volume).await;
         })
     });
 }
