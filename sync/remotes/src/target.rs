@@ -97,7 +97,7 @@ impl Target {
         };
         ensure!(
             rest.starts_with("//"),
-            "the target is ambiguous; write sftp://HOST/PATH for a server, or ./NAME for a directory"
+            "the target is ambiguous; write s3://BUCKET/PATH or sftp://HOST/PATH for a server, or ./NAME for a directory"
         );
         let encode = "percent-encode /, ?, # and @ in passwords and names";
         let mut url =
