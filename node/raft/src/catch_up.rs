@@ -21,8 +21,8 @@ use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::state::StoreError;
 
-use crate::consensus::read_state;
 use crate::holding::Holding;
+use crate::raft_state::read_state;
 use crate::snapshot::{DISK_FULL_KEPT, Snapshot, SnapshotOf};
 use crate::staging::{self, Overlay, PATCH_CHUNKS_MAX, RANGE_KEYS, remnants};
 use crate::state::{GroupState, is_current};

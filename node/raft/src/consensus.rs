@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Shared;
-use openraft::RaftState;
 use openraft::errors::Fatal;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::TypeConfigExt as _;
@@ -25,6 +24,7 @@ use polyfs_schema::planted;
 use super::config::{config, config_to_resume};
 use super::log::GroupLog;
 use super::network::Networks;
+use super::raft_state::read_state;
 use super::state::GroupState;
 use super::types::TypeConfig;
 
@@ -35,17 +35,6 @@ pub type Metrics<R> = WatchReceiverOf<TypeConfig<R>, RaftMetrics<TypeConfig<R>>>
 /// The metrics that rarely change.
 pub type Roles<R> = WatchReceiverOf<TypeConfig<R>, RaftServerMetrics<TypeConfig<R>>>;
 type Failure<R> = Fatal<TypeConfig<R>>;
-
-/// Reads an instance's state, after its earlier requests. Unlike `Raft::with_raft_state`, this logs no error if it is cancelled.
-pub(crate) async fn read_state<R: Runtime, T: Send + 'static>(
-    raft: &Raft<R>,
-    read: impl FnOnce(&RaftState<TypeConfig<R>>) -> T + Send + 'static,
-) -> Result<T, Failure<R>> {
-    let (sender, receiver) = oneshot::channel();
-    let request = move |state: &RaftState<_>| drop(sender.send(read(state)));
-    raft.external_request(request).await?;
-    receiver.await.map_err(|_| Fatal::Stopped)
-}
 
 /// The inputs for creating an instance.
 pub(super) struct Parts<R: Runtime> {

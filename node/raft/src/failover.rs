@@ -12,7 +12,7 @@ use polyfs_net::wire::NodeIdentity;
 use polyfs_replication::failover::{Action, Failover, Input};
 use polyfs_schema::ids::ReplicaId;
 
-use super::consensus::read_state;
+use super::raft_state::read_state;
 use super::replica::Replica;
 use super::types::{Vote, plain_vote};
 

@@ -14,8 +14,8 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::planted;
 
-use crate::consensus::read_state;
 use crate::inbound::may_acknowledge;
+use crate::raft_state::read_state;
 use crate::state::GroupState;
 use crate::types::TypeConfig;
 

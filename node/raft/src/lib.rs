@@ -48,6 +48,7 @@ pub mod node_records;
 pub mod offline_error;
 mod overload;
 pub mod quiescence;
+mod raft_state;
 pub mod rate_limit;
 pub mod read_index;
 mod region_size;
