@@ -115,7 +115,10 @@ pub(crate) fn append_by(
     if let LoggedChange::Content(ino) = change {
         if let Some(at) = head.recent.iter().position(|(file, _)| file == ino) {
             let (_, superseded) = head.recent.remove(at);
-            delete(state, volume, &mut head, superseded)?;
+            // A follower needs the session, to ask whether its mount has closed the file.
+            if names_session || !has_session(state, volume, superseded)? {
+                delete(state, volume, &mut head, superseded)?;
+            }
         }
         head.recent.insert(0, (*ino, head.last));
         head.recent.truncate(RECENT_MAX);
@@ -130,6 +133,11 @@ pub(crate) fn append_by(
         head.since = head.since.max(oldest);
     }
     put_head(state, volume, &head)
+}
+
+fn has_session(state: &dyn KvRead, volume: VolumeId, time: Timestamp) -> Result<bool, KvError> {
+    let stored: Option<ChangeRecord> = record::read(state, "change", &key::change(volume, time))?;
+    Ok(stored.is_some_and(|it| it.session.is_some()) && !planted!("mark_hides_writer"))
 }
 
 fn delete(

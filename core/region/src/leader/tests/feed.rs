@@ -259,6 +259,25 @@ fn a_busy_file_takes_one_record() {
     assert_eq!(region.count(Kind::Change), 1);
 }
 
+/// A new leader abandons the mark of a lease that was released just before.
+#[test]
+fn an_abandoned_mark_keeps_the_record_that_names_the_writer() {
+    let mut region = Watched::started();
+    crate::raise_level(&mut region.state, Level::NOTIFICATIONS).unwrap();
+    region.open_and_release();
+    let now = region.now.wall;
+    log::append_by(&mut region.state, VOLUME, now, &REPORTED[0], WRITER).unwrap();
+    region.leader = lead(&region.state);
+    region.wait(100);
+    let FeedReply::Records { records, .. } =
+        region.query(Place(0), FeedQueryKind::Records(region.position))
+    else {
+        panic!("a gap")
+    };
+    let sessions = Vec::from_iter(records.iter().map(|(_, it)| it.session));
+    assert_eq!(sessions, [Some(WRITER), None], "the writer is unknown");
+}
+
 #[test]
 fn a_full_log_drops_its_oldest_records_and_reports_a_gap() {
     let mut region = Watched::started();
