@@ -119,9 +119,13 @@ impl Lag {
     }
 }
 
-/// A new master does not know since when a voter is far behind.
+/// A new master does not know since when a voter is far behind, or absent.
 fn has_unknown_lag(survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
-    !held.is_caught_up && (!survey.has_all_heartbeats() || held.received_bytes() > 0)
+    let is_absent = !held.serves() && !planted!("new_master_forgets_absence");
+    match survey.has_all_heartbeats() {
+        true => !held.is_caught_up && held.received_bytes() > 0,
+        false => !held.is_caught_up || is_absent,
+    }
 }
 
 /// Names the nodes with lagging voters. The size of a log's backlog is not reported, so whole regions are counted.

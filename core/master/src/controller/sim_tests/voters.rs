@@ -206,3 +206,26 @@ fn a_new_master_never_counts_a_voter_that_is_stuck_a_few_entries_behind() {
         );
     }
 }
+
+#[test]
+fn a_voter_that_was_absent_when_the_master_changed_lags_until_it_catches_up() {
+    let (mut world, group) = (stable(1, 3), GroupId(1));
+    world.elastic.is_steady = true;
+    let leaders = Vec::from_iter(world.groups.values().filter_map(|it| it.leader));
+    let mut followers = world.voters(group).into_iter();
+    let slow = followers.find(|it| !leaders.contains(it)).unwrap();
+    let (_, node) = world.created[&slow];
+    world.elastic.stuck.insert(slow);
+    world.down.insert(node, u64::MAX);
+    world.run(6);
+    world.controller = Controller::new(world.now());
+    world.run(2);
+    world.down.clear();
+    for _ in 0..6 {
+        world.run(1);
+        assert_eq!(world.health().verdict, Verdict::Degraded, "lag is hidden");
+    }
+    world.elastic.stuck.clear();
+    world.run(3);
+    assert_eq!(world.health().verdict, Verdict::Ok);
+}
