@@ -110,6 +110,29 @@ fn files_are_read_and_deleted_although_the_full_node_is_behind() {
 }
 
 #[test]
+fn a_write_waits_for_a_leader_that_restarts_beside_a_full_node() {
+    each([0, 1], async |region| {
+        let mut cluster = filled(false).await;
+        pause(5).await;
+        let down = cluster.leader(DATA_REGIONS[region as usize]);
+        let down = down.filter(|it| *it != FULL).unwrap_or(1);
+        let mount = cluster.mount(3 - down).await;
+        cluster.kill(down).await;
+        let writes = async {
+            for file in 0..FILES {
+                let written = mount.try_overwrite(&file.to_string(), 0, b"new").await;
+                assert_eq!(written, Ok(()), "a write did not wait");
+            }
+        };
+        let restart = async {
+            pause(10).await;
+            cluster.start(down).await;
+        };
+        futures::future::join(writes, restart).await;
+    });
+}
+
+#[test]
 fn deletes_free_a_full_node_that_has_all_data() {
     once(async || {
         let mut cluster = filled(false).await;

@@ -42,18 +42,18 @@ impl<R: Runtime> Driver<R> {
         let full = state.reserve_only();
         if full || !self.full_nodes.all(now).is_empty() {
             let (with_space, half) = (
-                self.voters_with_space(RESPONSE_TIMEOUT),
+                self.voters_with_space(Some(RESPONSE_TIMEOUT)),
                 state.voters().len() / 2,
             );
             if with_space.len() <= half {
-                // Not all voters may have responded to a new leader yet.
-                let is_new = now.since(self.led_since) < RESPONSE_TIMEOUT;
-                return Some(
-                    match is_new || self.voters_with_space(SLOW_VOTER_TIMEOUT).len() > half {
-                        true => Refusal::Busy,
-                        false => Refusal::ReserveOnly,
-                    },
-                );
+                // A leader that has just started or woken cannot tell for how long a voter has been unresponsive.
+                let is_new = now.since(self.led_since) < SLOW_VOTER_TIMEOUT
+                    && !planted!("new_leader_waits_for_no_voter");
+                let awaited = self.voters_with_space((!is_new).then_some(SLOW_VOTER_TIMEOUT));
+                return Some(match awaited.len() > half {
+                    true => Refusal::Busy,
+                    false => Refusal::ReserveOnly,
+                });
             }
             if full {
                 return Some(self.transfer_leadership(&with_space));
@@ -83,7 +83,7 @@ impl<R: Runtime> Driver<R> {
         let lacks_space = !full::is_accepted(&request.body)
             && now.since(first.awaited_since) >= SLOW_VOTER_TIMEOUT
             && self.replica.hears_majority()
-            && self.voters_with_space(SLOW_VOTER_TIMEOUT).len() <= half;
+            && self.voters_with_space(Some(SLOW_VOTER_TIMEOUT)).len() <= half;
         lacks_space.then_some(Refusal::ReserveOnly)
     }
 
@@ -106,19 +106,21 @@ impl<R: Runtime> Driver<R> {
         }) == Ok(true)
     }
 
-    /// The voters with free space that have responded within `timeout`, each with its matched index.
+    /// The voters with free space that have responded within `timeout`, if there is one, each with its matched index.
     ///
     /// Without a quorum of them, payloads would wait for space, and so would the later entries that free it. One full
     /// disk of three stops nothing, since the others form a quorum.
-    fn voters_with_space(&self, timeout: Duration) -> SortedMap<ReplicaId, u64> {
+    fn voters_with_space(&self, timeout: Option<Duration>) -> SortedMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
         let metrics = self.replica.metrics();
         let metrics = metrics.borrow_watched();
-        let is_responsive = |voter: ReplicaId| {
+        let silence = |voter: ReplicaId| {
             let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
-            Some(acked.elapsed() < timeout)
+            Some(acked.elapsed())
         };
+        let is_responsive =
+            |voter| timeout.is_none_or(|limit| silence(voter).is_some_and(|it| it < limit));
         let matched = |voter: ReplicaId| {
             let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
             Some(matched.index())
@@ -128,8 +130,7 @@ impl<R: Runtime> Driver<R> {
             false => {
                 let there = self.links.node_of(group, *voter);
                 let reports_full = there.is_some_and(|node| full.contains(&node));
-                is_responsive(*voter) == Some(true) && !reports_full
-                    || planted!("full_voter_ignored")
+                is_responsive(*voter) && !reports_full || planted!("full_voter_ignored")
             }
         };
         let voters = self.replica.state().voters().into_iter();
