@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
@@ -23,6 +24,9 @@ use crate::group::{Group, GroupServices};
 use crate::groups::Groups;
 use crate::replicas::marks::ReplicaMarks;
 use crate::rollback::{Monitor, quarantine};
+
+/// How long a Raft core gets to stop before its worker is ended. On a full disk it may wait for the log for seconds.
+const CORE_STOP_MAX: Duration = Duration::from_secs(10);
 
 /// Selects the state machine of a group.
 pub type Machines = Arc<dyn Fn(GroupId) -> Arc<dyn Machine> + Send + Sync>;
@@ -193,7 +197,7 @@ impl<R: Runtime> Lifecycle<R> {
         // Ending the state stops openraft's worker, which a running core reports as fatal. So the core stops first,
         // unless it waits for that worker.
         let mut closing = Box::pin(held.replica().close());
-        let closed = R::Async::timeout(RAFT_HEARTBEAT, &mut closing).await;
+        let closed = R::Async::timeout(CORE_STOP_MAX, &mut closing).await;
         held.replica().state().end();
         if closed.is_err() {
             closing.await;
