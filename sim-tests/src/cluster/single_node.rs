@@ -19,7 +19,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
 use polyfs_server::bootstrap::{self, Bootstrap};
 use polyfs_server::node::Node;
-use polyfs_store::disk::Dir as _;
+use polyfs_store::disk::{Dir as _, DiskError};
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -224,6 +224,7 @@ impl Run {
             return Err(format!("only {} calls ended", self.ended));
         }
         verdict::judge(&self.history, self.root)?;
-        self.alarms.judge(&[])
+        // A simulated disk fails just before its machine's tasks end. A real machine logs nothing after a power cut.
+        self.alarms.judge(&[&DiskError::PowerLost.to_string()])
     }
 }
