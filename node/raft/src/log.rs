@@ -21,6 +21,7 @@ use polyfs_store::state::StoreError;
 use polyfs_store::wal::{Found, GroupState, LogEntry, LogError, PayloadRef, Record, Standing};
 
 use super::log_driver::{NewEntry, SharedLog, StagedEntry, Waiter};
+pub use super::types::encode_id;
 use super::types::{
     Entry, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id, split_entry,
     term_of,
@@ -62,13 +63,6 @@ impl<R: Runtime> Debug for GroupLog<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "log of {}", self.group)
     }
-}
-
-/// The form of a log ID in log records.
-pub fn encode_id(id: LogId) -> Bytes {
-    LogIdRecord(id.committed_leader_id().term, id.index())
-        .to_stored()
-        .into()
 }
 
 fn decode_id(bytes: &[u8]) -> Result<LogId, io::Error> {
@@ -139,14 +133,19 @@ impl<R: Runtime> GroupLog<R> {
 
     /// The last entry, durable or not.
     pub(super) fn last_id(&self) -> Option<LogId> {
+        self.last_below(u64::MAX)
+    }
+
+    /// The last entry with a lower term than `term`, durable or not, or else the last purged one.
+    fn last_below(&self, term: u64) -> Option<LogId> {
         let log_state = self.shared.log_state();
-        let staged = log_state
-            .staged_entries
-            .get(&self.group)
-            .and_then(|all| all.values().next_back());
+        let staged = log_state.staged_entries.get(&self.group);
+        // A vote overtakes entries that wait for space, so even a leader may have staged ones of an earlier term.
+        let staged = staged.filter(|_| term == u64::MAX || !planted!("term_start_ignores_staged"));
         let last = staged
+            .and_then(|all| all.values().rfind(|it| it.term < term))
             .map(|it| (it.term, it.index))
-            .or_else(|| log_state.index.last_before_term(self.group, u64::MAX));
+            .or_else(|| log_state.index.last_before_term(self.group, term));
         drop(log_state);
         last.map(|(term, index)| log_id(term, index))
             .max(self.purged_id())
@@ -154,15 +153,7 @@ impl<R: Runtime> GroupLog<R> {
 
     /// The entry that a leader's own entries follow; `None` if it is purged, or `term` is over.
     pub(super) fn last_before_term(&self, term: u64) -> Option<LogId> {
-        // None of an earlier term is staged: saving the vote waited for those.
-        let last = self
-            .shared
-            .log_state()
-            .index
-            .last_before_term(self.group, term);
-        let last = last
-            .map(|(term, index)| log_id(term, index))
-            .or_else(|| self.purged_id());
+        let last = self.last_below(term);
         last.filter(|id| term_of(*id) < term && self.term() == term)
     }
 
@@ -430,7 +421,10 @@ impl<R: Runtime> RaftLogReader<TypeConfig<R>> for GroupLog<R> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(start..end, APPEND_BYTES_MAX).await
+        let entries = self.read(start..end, APPEND_BYTES_MAX).await?;
+        // After an early purge, openraft may ask for entries that are gone. The append stream then ends.
+        let is_gap = entries.first().is_some_and(|it| it.log_id.index() != start);
+        Ok(if is_gap { Vec::new() } else { entries })
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -450,6 +444,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     async fn get_log_state(
         &mut self,
     ) -> Result<openraft::storage::LogState<TypeConfig<R>>, io::Error> {
+        self.shared.forget_early_purge(self.group);
         let state = self.state();
         let purged = state
             .purged
@@ -571,13 +566,8 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let index = upto.index();
-        self.shared.log_state().unstage_upto(self.group, index);
-        let record = Record::Purge {
-            group: self.group,
-            upto_index: index,
-            bytes: encode_id(upto),
-        };
-        self.shared.push(record).map_err(io::Error::other)
+        self.shared
+            .purge(self.group, upto)
+            .map_err(io::Error::other)
     }
 }

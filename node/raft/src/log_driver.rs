@@ -14,14 +14,16 @@
 mod appends;
 mod bulk;
 mod deferred;
+mod early_purge;
 mod lone;
 mod mark_timer;
+mod payload_writer;
 mod recent_syncs;
 mod segments;
 mod stalls;
 mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -31,7 +33,6 @@ use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_replication::detector::DiskWork;
@@ -48,7 +49,7 @@ use polyfs_store::wal::{
 
 pub(super) use self::appends::{NewEntry, StagedEntry, Waiter};
 use self::appends::{Pins, Staged, Stored};
-use self::bulk::{in_log, write_extents};
+use self::bulk::in_log;
 use self::deferred::DeferredRecords;
 pub use self::deferred::NODE_NOTE;
 use self::lone::LonePayloads;
@@ -58,6 +59,7 @@ use crate::alarm::Alarm;
 use crate::detector::SharedDetector;
 use crate::health::{Health, NodeFailure};
 use crate::memory::MemoryBudget;
+use crate::types::{LogId, encode_id};
 
 /// How long a full log waits before it tries again.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
@@ -139,6 +141,8 @@ pub(super) struct LogState<R: Runtime> {
     disk_waits: SortedMap<(GroupId, SpaceFor), Instant>,
     /// The first entry that each group cannot apply for lack of space.
     blocked_at: SortedMap<GroupId, u64>,
+    /// The groups that are purged further than openraft knows, and through which index.
+    purged_early: SortedMap<GroupId, u64>,
     failure: Option<LogError>,
     /// The writers have stopped. Waiters are dropped, since no write would complete them.
     is_stopped: bool,
@@ -180,14 +184,26 @@ impl<R: Runtime> LogState<R> {
         }
     }
 
-    /// Drops staged entries up to an index: purged entries need not be written.
-    pub(super) fn unstage_upto(&mut self, group: GroupId, upto_index: u64) {
+    /// Purges a group's entries through `upto`, also staged ones. Returns false if that has already been done.
+    fn purge(&mut self, group: GroupId, upto: LogId) -> Result<bool, LogError> {
+        let upto_index = upto.index();
+        let purged = self.index.group(group).and_then(|state| state.purged);
+        let bytes = encode_id(upto);
+        if purged.is_some_and(|(index, id)| index > upto_index || id == bytes) {
+            return Ok(false);
+        }
         if let Some(entries) = self.staged_entries.get_mut(&group) {
             entries.retain(|index, _| *index > upto_index);
             if entries.is_empty() {
                 self.staged_entries.remove(&group);
             }
         }
+        self.push(Record::Purge {
+            group,
+            upto_index,
+            bytes,
+        })?;
+        Ok(true)
     }
 
     fn drop_waiters(&mut self) {
@@ -247,6 +263,7 @@ impl<R: Runtime> SharedLog<R> {
             is_out_of_space: false,
             disk_waits: SortedMap::new(),
             blocked_at: SortedMap::new(),
+            purged_early: SortedMap::new(),
             failure: None,
             is_stopped: false,
         };
@@ -321,7 +338,7 @@ impl<R: Runtime> SharedLog<R> {
         let mut ticket = log_state.last_ticket;
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
-            if log_state.is_full() {
+            if log_state.refuses_entries() {
                 // This entry and all later ones wait: a full log fails no replica (P10).
                 let rest = std::iter::once(entry).chain(entries);
                 log_state.stage(group, rest.collect(), waiter);
@@ -478,6 +495,10 @@ impl<R: Runtime> LogState<R> {
         self.index.pressure() == Pressure::Full && !planted!("full_log_ends_replica")
     }
 
+    fn refuses_entries(&self) -> bool {
+        self.is_full() || self.index.is_queue_long()
+    }
+
     /// Moves appends whose payloads are synced into the index, as far as the log has space. Returns whether all were
     /// moved.
     fn index_ready(&mut self) -> bool {
@@ -514,7 +535,7 @@ impl<R: Runtime> LogState<R> {
             let current = here.and_then(|here| here.get(&entry.index));
             // Otherwise it was truncated or purged meanwhile.
             let wanted = current.is_some_and(|current| current.stage == entry.stage);
-            if wanted && self.is_full() {
+            if wanted && self.refuses_entries() {
                 return Ok(false);
             }
             let entry = stored.append.entries.pop_front();
@@ -691,102 +712,5 @@ impl<R: Runtime> Inner<R> {
             self.runtime.sleep(FULL_PAUSE).await;
         }
         true
-    }
-
-    /// Writes payloads to extents, and passes their appends on once they are synced (rule 1).
-    async fn write_payloads(self: Arc<Self>) {
-        loop {
-            self.bulk_work.notified().await;
-            loop {
-                if self.stopped.load(Ordering::Acquire) {
-                    return;
-                }
-                let staged = self.log_state.lock().take_staged();
-                if staged.is_empty() {
-                    break;
-                }
-                let bytes = staged.iter().map(Staged::payload_bytes).sum();
-                let lane = Arc::clone(&self);
-                let scattered_bytes_max = self.log_state.lock().scattered_bytes_max;
-                let timer = self.detector.time(DiskWork::Payloads(bytes));
-                let written = self.runtime.blocking(Lane::Read, move || {
-                    let pins = write_extents(&lane.data, &staged, scattered_bytes_max);
-                    (staged, pins)
-                });
-                let (staged, pins) = timer.until(written).await;
-                match pins {
-                    Ok(pins) => self.payloads_written(staged, pins).await,
-                    Err(error) => {
-                        let mut log_state = self.log_state.lock();
-                        log_state.staged = staged;
-                        log_state.fail(&error);
-                        let why = format!("a payload could not be stored: {error}");
-                        self.health.end(NodeFailure::Poisoned(why));
-                        return;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Passes on the appends whose payloads are stored. The others wait for disk space. That fails no replica, and a
-    /// leader continues without this one if it can (P10).
-    async fn payloads_written(&self, staged: VecDeque<Staged<R>>, pins: Vec<Option<Pins>>) {
-        assert_eq!(
-            staged.len(),
-            pins.len(),
-            "every staged append is stored or waits"
-        );
-        let (mut waiting, mut groups) = (VecDeque::new(), BTreeSet::new());
-        let all_stored;
-        {
-            let mut log_state = self.log_state.lock();
-            for (append, pins) in staged.into_iter().zip(pins) {
-                match pins {
-                    Some(pins) => log_state.add_ready(append, pins, self.runtime.now().mono),
-                    None => waiting.push_back(append),
-                }
-            }
-            let with_entries = waiting.iter().filter(|append| !append.entries.is_empty());
-            groups.extend(with_entries.map(|append| append.group));
-            log_state.payloads_wait(&groups, self.runtime.now().mono);
-            // Requeued before the next await, so that barriers can be found: one may belong to the checkpoint that
-            // frees space.
-            all_stored = waiting.is_empty();
-            waiting.append(&mut log_state.staged);
-            log_state.staged = waiting;
-        }
-        self.enter().await;
-        if all_stored {
-            return;
-        }
-        {
-            let mut log_state = self.log_state.lock();
-            log_state.is_out_of_space = true;
-            log_state.refuse_barriers();
-        }
-        tracing::warn!(name: LogEvent::DiskFull.name(), ?groups, "disk is full; writes are waiting for free space");
-        self.short_of_space.notify();
-        self.runtime.sleep(DISK_FULL_PAUSE).await;
-    }
-
-    /// Moves ready appends into the index, waiting until a checkpoint and its purges have freed space.
-    async fn enter(&self) {
-        loop {
-            {
-                let mut log_state = self.log_state.lock();
-                log_state.is_out_of_space = !log_state.index_ready();
-                if log_state.is_out_of_space {
-                    log_state.refuse_barriers();
-                }
-                // The writer also carries forward, and frees what was purged.
-                self.work.notify();
-                if !log_state.is_out_of_space || self.stopped.load(Ordering::Acquire) {
-                    return;
-                }
-            }
-            self.short_of_space.notify();
-            self.runtime.sleep(FULL_PAUSE).await;
-        }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use openraft::ServerState;
 use openraft::metrics::RaftMetrics;
+use openraft::raft::AppendEntriesRequest;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ use polyfs_schema::time::Instant;
 
 use super::consensus::Raft;
 use super::replica::Replica;
-use super::types::{LogId, TypeConfig, plain_id};
+use super::types::{LogId, TypeConfig, plain_id, term_of};
 use super::wakeups::{WakeReason, Wakeups};
 pub use crate::compat::{Lull, Pulse};
 
@@ -389,7 +390,42 @@ impl<R: Runtime> Replica<R> {
         let status = self.status(&self.metrics().borrow_watched());
         if status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
             self.stop_timers(|node| node.follow(self.group(), last, leader));
+        } else if !self.is_held_back() && !planted!("quiescent_commit_unknown") {
+            self.learn_commit(last);
         }
+    }
+
+    /// Commits the last entry of a quiescent leader. A follower ignores a commit index that overtakes its disk, and that
+    /// leader sends no other.
+    fn learn_commit(&self, last: LogId) {
+        let (vote, committed) = {
+            let metrics = self.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.vote, metrics.local_committed)
+        };
+        let follows = vote.committed
+            && vote.leader_id.term == term_of(last)
+            && vote.leader_id.voted_for != self.id().0;
+        let is_durable = || {
+            self.state()
+                .log
+                .is_durable(self.group(), last)
+                .now_or_never()
+        };
+        if !follows || committed >= Some(last) || !matches!(is_durable(), Some(Ok(true))) {
+            return;
+        }
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(last),
+            entries: Vec::new(),
+            leader_commit: Some(last),
+        };
+        let follower = self.clone();
+        self.state().log.runtime().spawn(async move {
+            // The next coalesced heartbeat repeats a failed attempt.
+            let _ = follower.append(heartbeat, None).await;
+        });
     }
 
     /// Handles the loss of a quiescent follower's leader. It campaigns no sooner than after `patience`, unless a request

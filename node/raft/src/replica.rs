@@ -596,7 +596,7 @@ impl<R: Runtime> Replica<R> {
         self.inbound.close().await;
     }
 
-    async fn append(
+    pub(super) async fn append(
         &self,
         mut request: AppendEntriesRequest<TypeConfig<R>>,
         acknowledged: Option<LogId>,

@@ -281,6 +281,14 @@ impl<R> Ord for TypeConfig<R> {
     }
 }
 
+/// The form of a log ID in log records.
+#[must_use]
+pub fn encode_id(id: LogId) -> Bytes {
+    polyfs_schema::node::LogIdRecord(id.committed_leader_id().term, id.index())
+        .to_stored()
+        .into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -89,6 +89,7 @@ async fn full(
         .await
         .expect("there is room");
     append(&mut busy, entries(1, 0..100, 60_000)).await;
+    time::sleep(Duration::from_secs(5)).await;
     assert_eq!(shared.pressure(), Pressure::Full);
     append(&mut quiet, entries(1, 0..4, 100)).await;
     (shared, busy, quiet)
@@ -183,10 +184,7 @@ fn pending_entries_can_be_read_and_truncated_and_keep_their_order() {
         assert_eq!(terms(&mut quiet).await, expected);
         // Once there is space, everything becomes durable.
         busy.purge(log_id(1, 99)).await.expect("purges are taken");
-        while shared.barrier().await.is_err() || shared.pressure() == Pressure::Full {
-            time::sleep(Duration::from_millis(10)).await;
-        }
-        shared.barrier().await.expect("there is room");
+        assert_eq!(shared.is_durable(QUIET, log_id(3, 3)).await, Ok(true));
         busy.save_vote(&Vote::new(2, 1))
             .await
             .expect("votes are taken");
@@ -229,6 +227,25 @@ fn pending_entries_are_not_durable_though_a_vote_is() {
             [(0, 1), (1, 1), (2, 1), (3, 1)],
             "what is said to be durable is"
         );
+    });
+}
+
+/// Otherwise the node keeps its leaders, which refuse every change, and the master moves nothing away.
+#[test]
+fn a_full_log_that_the_disk_cannot_extend_is_reported() {
+    once(async || {
+        let dir = disk(11);
+        let shared = open(&dir, 1);
+        let mut busy = GroupLog::new(shared.clone(), BUSY);
+        leave_free(&dir, 600 << 10);
+        append(&mut busy, entries(1, 0..80, 20_000)).await;
+        time::sleep(Duration::from_secs(2)).await;
+        assert!(shared.waits_for_room(), "a full log is not reported");
+        assert!(shared.stands_still(QUIET));
+
+        dir.set_capacity(1 << 40);
+        assert_eq!(shared.is_durable(BUSY, log_id(1, 79)).await, Ok(true));
+        assert!(!shared.anything_stands_still());
     });
 }
 

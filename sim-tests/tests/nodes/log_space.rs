@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::runtime::Lane;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_schema::request::Space;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::LogConfig;
 
-use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::cluster::{Cluster, leave_free, name};
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{each, once, sample, time};
 
@@ -123,6 +125,127 @@ fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
         cluster.fabric.resume_disk(&slow);
         cluster.converge().await;
         all_run(&cluster);
+    });
+}
+
+/// Fills a node's log: it makes no checkpoints, while the group commits `entries`. The log holds about 60 of them.
+async fn overfill(cluster: &Cluster, node: u64, entries: u64) {
+    cluster.fabric.stall_lane(&name(node), Lane::Checkpoint);
+    let leader = cluster.leader(GROUP).expect("it took a write");
+    let raft = cluster.nodes[&leader].replica(GROUP).expect("it leads");
+    let (raft, payload) = (raft.raft(), Bytes::from(vec![7; 60_000]));
+    let commands = (1..=entries).map(|key| put_command(key, key, payload.clone()));
+    for command in commands {
+        raft.client_write_ff(command, None).await.expect("it runs");
+    }
+    time::sleep(Duration::from_millis(900)).await;
+}
+
+/// Its followers commit them. The apply then waits for space, and blocks openraft's snapshot and purge.
+#[test]
+fn a_leader_whose_committed_entries_overfill_its_log_catches_up() {
+    each(sample(1..4, 1), async |seed| {
+        let mut cluster = Cluster::masterless_with_log(seed, small()).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("it took a write");
+        let learner = cluster.add_learner().await;
+        cluster.kill(learner).await;
+        overfill(&cluster, leader, 200).await;
+
+        // The learner returns after one early purge, and needs entries that openraft believes to be in the log.
+        cluster.fabric.resume_disk(&name(leader));
+        time::sleep(Duration::from_millis(30)).await;
+        cluster.fabric.stall_lane(&name(leader), Lane::Checkpoint);
+        cluster.start(learner).await;
+        time::sleep(Duration::from_millis(900)).await;
+        cluster.fabric.resume_disk(&name(leader));
+        cluster.converge().await;
+        assert_eq!(cluster.get(200).await, Some(200));
+        all_run(&cluster);
+    });
+}
+
+/// It ignores the commit index while the entry waits for its disk. The leader quiesces as soon as it has been stored.
+#[test]
+fn a_learner_applies_the_last_entry_of_a_quiescent_group() {
+    once(async || {
+        let mut cluster = Cluster::masterless(14).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let learner = cluster.add_learner().await;
+        cluster.converge().await;
+        cluster.fabric.stall_lane(&name(learner), Lane::Read);
+        for key in 1..4 {
+            cluster.put(key, key, Bytes::from(vec![7; 900_000])).await;
+        }
+        time::sleep(Duration::from_secs(6)).await;
+        let replica = cluster.nodes[&learner].replica(GROUP).expect("it runs");
+        let metrics = replica.metrics().borrow_watched().clone();
+        let committed = metrics.local_committed.map(|id| id.index());
+        assert!(committed < metrics.last_log_index, "an apply waits");
+        cluster.fabric.resume_disk(&name(learner));
+        let leader = &cluster.nodes[&cluster.leader(GROUP).expect("it took a write")];
+        let leader = leader.replica(GROUP).expect("it leads");
+        while !leader.is_quiet() {
+            time::sleep(Duration::from_millis(1)).await;
+            leader.quiesce_leader(|member| Some(NodeId(member - 10)));
+        }
+        cluster.converge().await;
+    });
+}
+
+/// Its vote overtakes the entries that wait for space. Its followers must not conclude that it lacks them.
+#[test]
+fn a_leader_whose_last_entries_wait_for_space_is_no_fork() {
+    once(async || {
+        let mut cluster = Cluster::masterless_with_log(13, small()).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("it took a write");
+        let full = 1 + leader % NODES;
+        overfill(&cluster, full, 70).await;
+
+        cluster.fabric.freeze(&name(leader));
+        let _frozen = cluster.nodes.remove(&leader);
+        time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        let replica = cluster.nodes[&full].replica(GROUP).expect("it runs");
+        replica.raft().trigger().elect(true).await.expect("it runs");
+        time::sleep(Duration::from_millis(100)).await;
+        let term = || replica.metrics().borrow_watched().current_term;
+        let (won, voter) = (term(), &cluster.nodes[&(1 + full % NODES)]);
+        assert_eq!(cluster.leader(GROUP), Some(full));
+        let voter = voter.replica(GROUP).expect("it runs").metrics();
+        let follows = voter.borrow_watched().current_leader;
+        assert_eq!(follows, Some(replica.id().0), "the leader is refused");
+
+        cluster.fabric.resume_disk(&name(full));
+        cluster.put(0, 1, Bytes::new()).await;
+        assert_eq!(term(), won);
+    });
+}
+
+/// Only the destruction of a replica frees the disk, and that needs a record in the log.
+#[test]
+fn a_burst_beside_a_full_disk_leaves_space_in_the_log() {
+    once(async || {
+        let mut log = small();
+        log.segments_initial = 4;
+        let cluster = Cluster::masterless_with_log(12, log).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.converge().await;
+        let full = 1 + cluster.leader(GROUP).expect("it took a write") % NODES;
+        cluster.fabric.stall_disk(&name(full));
+        leave_free(&cluster.dirs[&full], 200 << 10);
+        let payload = Bytes::from(vec![7; 20_000]);
+        let puts = (1..=70).map(|key| cluster.put(key, key, payload.clone()));
+        futures::future::join_all(puts).await;
+        time::sleep(Duration::from_millis(500)).await;
+        cluster.fabric.resume_disk(&name(full));
+        time::sleep(Duration::from_secs(2)).await;
+
+        let node = &cluster.nodes[&full];
+        let replica = node.replica(GROUP).expect("it follows").id();
+        let destroyed = node.destroy_replica(GROUP, replica);
+        let destroyed = time::timeout(Duration::from_secs(5), destroyed).await;
+        assert!(matches!(destroyed, Ok(Ok(()))), "the log is stuck");
     });
 }
 

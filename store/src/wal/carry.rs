@@ -55,6 +55,15 @@ impl LogIndex {
         }
     }
 
+    /// Whether further entries should wait until the queue is shorter. [`Self::pressure`] counts on new segments. If
+    /// the disk has no space for them, a long queue blocks the purges behind it for good.
+    #[must_use]
+    pub fn is_queue_long(&self) -> bool {
+        self.growable() > 0
+            && self.queued_bytes() as u64 >= self.segment_bytes / 2
+            && !planted!("queue_counts_on_growth")
+    }
+
     /// The number of remaining segments at which pressure is high: a quarter of a small log, or 3 of 16. Never below 1,
     /// at which the log is full.
     fn high(&self) -> usize {
@@ -70,6 +79,12 @@ impl LogIndex {
     /// A segment was created, so the log may count on growth again.
     pub fn grow_on(&mut self) {
         self.disk_is_full = false;
+    }
+
+    /// Whether the disk had no space for the last segment that the log wanted.
+    #[must_use]
+    pub const fn lacks_disk_space(&self) -> bool {
+        self.disk_is_full
     }
 
     pub(crate) fn growable(&self) -> usize {

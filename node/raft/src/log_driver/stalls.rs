@@ -24,6 +24,7 @@ const WRITE_TIME_MAX: Duration = Duration::from_millis(250);
 pub(super) enum SpaceFor {
     Applying,
     Payload,
+    Segment,
 }
 
 impl<R: Runtime> SharedLog<R> {
@@ -111,13 +112,23 @@ impl<R: Runtime> SharedLog<R> {
 impl<R: Runtime> LogState<R> {
     /// Sets the groups whose payloads wait for disk space.
     pub(super) fn payloads_wait(&mut self, groups: &BTreeSet<GroupId>, now: Instant) {
-        let still =
-            |key: &(GroupId, SpaceFor)| key.1 != SpaceFor::Payload || groups.contains(&key.0);
-        self.disk_waits.retain(|key, _| still(key));
+        self.set_waiting(SpaceFor::Payload, groups, now);
+    }
+
+    /// Records whether the staged entries wait for a segment that the disk has no space for.
+    pub(super) fn review_segment_waits(&mut self, now: Instant) {
+        let waits = self.is_out_of_space
+            && self.index.lacks_disk_space()
+            && !planted!("full_log_unreported");
+        let groups = self.staged_entries.keys().copied().filter(|_| waits);
+        self.set_waiting(SpaceFor::Segment, &groups.compact_collect(), now);
+    }
+
+    fn set_waiting(&mut self, what: SpaceFor, groups: &BTreeSet<GroupId>, now: Instant) {
+        self.disk_waits
+            .retain(|(group, kind), _| *kind != what || groups.contains(group));
         for group in groups {
-            self.disk_waits
-                .entry((*group, SpaceFor::Payload))
-                .or_insert(now);
+            self.disk_waits.entry((*group, what)).or_insert(now);
         }
     }
 

@@ -108,9 +108,8 @@ impl<R: Runtime> SharedLog<R> {
         }
     }
 
-    /// Limits a leader's commit index to the entries in the index; a later append commits the rest. openraft builds a
-    /// snapshot only after all pending applies, and purges only after a snapshot. An apply that waits for space would
-    /// therefore block the purge that frees it.
+    /// Limits a leader's commit index to the entries in the index; a later heartbeat commits the rest. An apply that
+    /// waits for space would block openraft's purges, and the installation of a snapshot.
     pub(crate) fn to_apply(&self, group: GroupId, committed: Option<LogId>) -> Option<LogId> {
         let term = committed?.committed_leader_id().term;
         let entries = self

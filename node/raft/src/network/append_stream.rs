@@ -524,6 +524,12 @@ where
         if must_stop_sending(&self.log, self.sender.ends.group) {
             return Err(DISK_STALLED);
         }
+        // openraft would ask for the purged entries forever, and postpone its own purge while it does.
+        let prev = request.prev_log_id.map(|id| id.index());
+        let is_purged = || prev < self.log.purged_early(self.sender.ends.group);
+        if request.entries.is_empty() && is_purged() && !planted!("stream_ignores_early_purge") {
+            return Err("the member needs purged entries");
+        }
         let acknowledged = {
             let followers = self.followers.lock();
             followers.acknowledged.by(self.sender.ends.to, request.vote)

@@ -243,7 +243,14 @@ impl<R: Runtime> LogCompactor<R> {
     /// Purges up to `spare`, as far as a checkpoint allows.
     async fn purge(&self, replica: &Replica<R>, span: &Span, spare: u64) {
         let state = self.context.state();
-        let durable = state.durably_applied(replica.group());
+        let (log, group) = (self.context.log(), replica.group());
+        let durable = state.durably_applied(group);
+        let committed = replica.metrics().borrow_watched().local_committed;
+        if let Some((durable, committed)) = durable.zip(committed) {
+            // A failed log ends the node by itself.
+            let _ = log.purge_if_apply_waits(group, durable, committed);
+        }
+        let spare = spare.max(log.purged_early(group).unwrap_or(0));
         let durable = durable.map_or(0, |it| it.index());
         if spare > durable.max(span.purged) {
             state.mark_changed();

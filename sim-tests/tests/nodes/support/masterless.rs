@@ -55,6 +55,10 @@ pub(crate) fn chunk(number: u64) -> ChunkName {
     }
 }
 
+pub(crate) fn put_command(key: u64, value: u64, payload: Bytes) -> GroupCommand {
+    GroupCommand::new(&Put { key, value }, payload)
+}
+
 pub(crate) fn put_key(key: u64) -> Vec<u8> {
     [&[0x10][..], &key.to_be_bytes()].concat()
 }
@@ -277,6 +281,26 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a further node with a learner of [`GROUP`], and returns its number.
+    pub(crate) async fn add_learner(&mut self) -> u64 {
+        let (node, id) = (NODES + 1, ReplicaId(11 + NODES));
+        self.start(node).await;
+        let replicas = (1..=node).map(|node| ((GROUP, ReplicaId(10 + node)), NodeId(node)));
+        let peers = Peers {
+            replicas: replicas.collect(),
+            ..Peers::default()
+        };
+        for member in self.nodes.values() {
+            member.learn(&peers).await.expect("the disk works");
+        }
+        let made = self.nodes[&node].create_replica(GROUP, id, |_| Ok(()));
+        made.await.expect("a replica is made");
+        let leader = &self.nodes[&self.leader(GROUP).expect("the group has a leader")];
+        let raft = leader.replica(GROUP).expect("it leads").raft();
+        raft.add_learner(id.0, (), true).await.expect("it leads");
+        node
+    }
+
     /// Creates a region on all nodes.
     pub(crate) async fn create_region(&self, group: GroupId, space: Space) {
         let id = |node: u64| ReplicaId(group.0 * 10 + node);
@@ -351,7 +375,7 @@ impl Cluster {
         for _ in 0..2000 {
             if let Some(leader) = self.leader(GROUP) {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
-                let command = GroupCommand::new(&Put { key, value }, payload.clone());
+                let command = put_command(key, value, payload.clone());
                 let raft = replica.raft();
                 let written = time::timeout(Duration::from_secs(2), raft.client_write(command));
                 if matches!(written.await, Ok(Ok(_))) {
