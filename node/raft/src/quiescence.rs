@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::ServerState;
 use openraft::metrics::RaftMetrics;
-use openraft::raft::AppendEntriesRequest;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{AppendHead, RaftCall};
 use polyfs_replication::pacer::{Need, Progress};
 pub use polyfs_replication::quiescence::HIBERNATE_AFTER;
 use polyfs_replication::quiescence::{
@@ -390,7 +391,7 @@ impl<R: Runtime> Replica<R> {
         let status = self.status(&self.metrics().borrow_watched());
         if status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
             self.stop_timers(|node| node.follow(self.group(), last, leader));
-        } else if !self.is_held_back() && !planted!("quiescent_commit_unknown") {
+        } else if !planted!("quiescent_commit_unknown") {
             self.learn_commit(last);
         }
     }
@@ -415,16 +416,19 @@ impl<R: Runtime> Replica<R> {
         if !follows || committed >= Some(last) || !matches!(is_durable(), Some(Ok(true))) {
             return;
         }
-        let heartbeat = AppendEntriesRequest {
+        let heartbeat = RaftCall::Append(AppendHead {
             vote,
-            prev_log_id: Some(last),
+            prev: Some(last),
+            commit: Some(last),
+            acknowledged: None,
             entries: Vec::new(),
-            leader_commit: Some(last),
-        };
+        });
         let follower = self.clone();
         self.state().log.runtime().spawn(async move {
-            // The next coalesced heartbeat repeats a failed attempt.
-            let _ = follower.append(heartbeat, None).await;
+            // Only a real append may end a hold. The next coalesced heartbeat repeats a failed attempt.
+            if !follower.is_held_back() {
+                follower.answer(heartbeat, Bytes::new()).await;
+            }
         });
     }
 

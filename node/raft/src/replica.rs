@@ -596,7 +596,7 @@ impl<R: Runtime> Replica<R> {
         self.inbound.close().await;
     }
 
-    pub(super) async fn append(
+    async fn append(
         &self,
         mut request: AppendEntriesRequest<TypeConfig<R>>,
         acknowledged: Option<LogId>,

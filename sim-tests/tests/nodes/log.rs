@@ -230,6 +230,18 @@ fn pending_entries_are_not_durable_though_a_vote_is() {
     });
 }
 
+/// A failed barrier fails a checkpoint, and so the creation of a replica.
+#[test]
+fn a_barrier_waits_for_a_burst_that_fits_the_log() {
+    once(async || {
+        let shared = open(&disk(12), 1);
+        let mut busy = GroupLog::new(shared.clone(), BUSY);
+        append(&mut busy, entries(1, 0..40, 20_000)).await;
+        let synced = shared.synced_through().await;
+        assert_eq!(synced, Ok([(BUSY, 39)].into()), "the log counts as full");
+    });
+}
+
 /// Otherwise the node keeps its leaders, which refuse every change, and the master moves nothing away.
 #[test]
 fn a_full_log_that_the_disk_cannot_extend_is_reported() {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_replication::detector::DiskWork;
+use polyfs_schema::planted;
 
 use super::bulk::write_extents;
 use super::{DISK_FULL_PAUSE, FULL_PAUSE, Inner, Pins, Staged};
@@ -95,18 +96,21 @@ impl<R: Runtime> Inner<R> {
         loop {
             {
                 let mut log_state = self.log_state.lock();
-                log_state.is_out_of_space = !log_state.index_ready();
+                let is_done = log_state.index_ready();
+                // Otherwise only the queue is long, and it shrinks by itself.
+                log_state.is_out_of_space =
+                    !is_done && (log_state.is_full() || planted!("long_queue_fails_barriers"));
                 log_state.review_segment_waits(self.runtime.now().mono);
                 if log_state.is_out_of_space {
                     log_state.refuse_barriers();
+                    self.short_of_space.notify();
                 }
                 // The writer also carries forward, and frees what was purged.
                 self.work.notify();
-                if !log_state.is_out_of_space || self.stopped.load(Ordering::Acquire) {
+                if is_done || self.stopped.load(Ordering::Acquire) {
                     return;
                 }
             }
-            self.short_of_space.notify();
             self.runtime.sleep(FULL_PAUSE).await;
         }
     }

@@ -524,16 +524,17 @@ where
         if must_stop_sending(&self.log, self.sender.ends.group) {
             return Err(DISK_STALLED);
         }
-        // openraft would ask for the purged entries forever, and postpone its own purge while it does.
-        let prev = request.prev_log_id.map(|id| id.index());
-        let is_purged = || prev < self.log.purged_early(self.sender.ends.group);
-        if request.entries.is_empty() && is_purged() && !planted!("stream_ignores_early_purge") {
-            return Err("the member needs purged entries");
-        }
         let acknowledged = {
             let followers = self.followers.lock();
             followers.acknowledged.by(self.sender.ends.to, request.vote)
         };
+        // openraft would ask for the purged entries forever, and postpone its own purge while it does.
+        let is_stuck = request.entries.is_empty()
+            && acknowledged >= request.prev_log_id
+            && acknowledged.map(|id| id.index()) < self.log.purged_early(self.sender.ends.group);
+        if is_stuck && !planted!("stream_ignores_early_purge") {
+            return Err("the member needs purged entries");
+        }
         let (head, payload) = append_head(request, acknowledged);
         let mono = self.log.runtime().now().mono;
         let last = request.entries.last().map(|entry| entry.log_id);
