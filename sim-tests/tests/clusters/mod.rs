@@ -14,8 +14,8 @@ const PLAIN: Range<u64> = 1..41;
 const ELASTIC: Range<u64> = 300..308;
 /// Seeds that have found bugs: a replica destroyed while it waited to apply; a split and a leadership transfer that waited
 /// for a dead mount; a crash during a change of voters; a transfer to a node that had just died; a partitioned sole voter;
-/// an election and a transfer that waited for a dead mount.
-const REGRESSIONS: [u64; 6] = [61, 319, 372, 415, 469, 459];
+/// an election and a transfer that waited for a dead mount; a change of voters before the previous one was committed.
+const REGRESSIONS: [u64; 7] = [61, 319, 372, 415, 469, 459, 252_730_034];
 
 /// It reaches all required marks by itself. If that changes, the sample gets longer.
 const FIRST: u64 = 302;

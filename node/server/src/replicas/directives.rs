@@ -233,7 +233,7 @@ impl<R: Runtime> Directives<R> {
                     let gone = BTreeSet::from([replica.0]);
                     let change = ChangeMembers::RemoveNodes(gone);
                     let raft = leader.raft();
-                    self.await_change(group, raft.change_membership(change, false))
+                    self.await_change(&leader, raft.change_membership(change, false))
                         .await;
                 }
                 Ok(())
@@ -306,7 +306,7 @@ impl<R: Runtime> Directives<R> {
             return Ok(());
         }
         let raft = leader.raft();
-        self.await_change(group, raft.add_learner(replica.0, (), false))
+        self.await_change(&leader, raft.add_learner(replica.0, (), false))
             .await;
         Ok(())
     }
@@ -364,7 +364,7 @@ impl<R: Runtime> Directives<R> {
         // Raft would let a demoted leader go on leading.
         let retains = demotes && voters.contains(&leader.id());
         let raft = leader.raft();
-        self.await_change(group, raft.change_membership(goal, retains))
+        self.await_change(&leader, raft.change_membership(goal, retains))
             .await;
     }
 
@@ -372,9 +372,18 @@ impl<R: Runtime> Directives<R> {
     /// directive that destroys it. The master repeats an unfinished change.
     async fn await_change<T, E: std::fmt::Display>(
         &self,
-        group: GroupId,
+        leader: &Replica<R>,
         change: impl Future<Output = Result<T, E>> + Send,
     ) {
+        let (group, metrics) = (leader.group(), leader.metrics());
+        let is_changing = {
+            let metrics = metrics.borrow_watched();
+            metrics.membership_config.log_id() != metrics.committed_membership_config.log_id()
+        };
+        if is_changing {
+            // Raft would refuse, and log an error.
+            return tracing::info!(%group, "an earlier membership change is not committed yet");
+        }
         let timeout = match planted!("membership_change_unbounded") {
             true => Duration::from_secs(3600),
             false => self.context.links().deadline(CHANGE_TIMEOUT),
