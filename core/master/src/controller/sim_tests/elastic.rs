@@ -241,7 +241,11 @@ impl World {
         let is_crowded = others
             .iter()
             .any(|other| self.zone(*other) == self.zone(*node));
-        let goal = self.state.chosen().replicas.max(self.goal(*group));
+        let mut goal = self.state.chosen().replicas.max(self.goal(*group));
+        // The master still counts a machine that has just failed.
+        if self.is_raised(*group, &usable.iter().copied().collect()) {
+            goal = goal.max(self.separable(5));
+        }
         let has_copies = (self.policies(*group).iter()).any(|it| it.replicas == Replicas::All);
         if *group != GroupId::MASTER && zones.len() >= goal && is_crowded && !has_copies {
             self.broken = Some(format!(

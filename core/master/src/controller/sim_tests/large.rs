@@ -426,8 +426,9 @@ fn live(nodes: u64, pace: &str) -> Effort {
     }
     cluster.fill_to(nodes * 95);
     cluster.rest("filled");
+    // File data stops splitting at nine tenths of the limit on regions.
     assert!(
-        cluster.groups.len() as u64 > nodes * 100,
+        cluster.groups.len() as u64 > (nodes * 100).min(90_000),
         "a hundred regions a node"
     );
     cluster.grow_to(nodes);

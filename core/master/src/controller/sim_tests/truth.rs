@@ -166,6 +166,19 @@ impl Cluster {
         regions.flat_map(|it| self.holders(it)).collect()
     }
 
+    /// The data holders, without the learners that the master has abandoned and is deleting.
+    fn keepers(&self, volume: VolumeId) -> Nodes {
+        let mut keepers = Nodes::new();
+        for group in self.regions(volume) {
+            let placed = self.world.state.groups[&group].replicas.values();
+            let voters = self.world.voters(group).into_iter();
+            let voters = voters.filter_map(|id| Some(self.world.created.get(&id)?.1));
+            let kept = Nodes::from_iter(placed.map(|it| it.node).chain(voters));
+            keepers.extend(&kept & &self.holders(group));
+        }
+        keepers
+    }
+
     fn placements(&mut self) -> BTreeMap<VolumeId, VolumePlacement> {
         self.world.health();
         let World {
@@ -193,7 +206,7 @@ impl Cluster {
                 && !suitable.difference(&shown.behind).all(serves)
             {
                 return wrong("a volume is misreported as current on a node");
-            } else if shown.health == Verdict::Ok && !holders.is_subset(&shown.nodes) {
+            } else if shown.health == Verdict::Ok && !self.keepers(id).is_subset(&shown.nodes) {
                 return wrong("a volume is misreported as on fewer nodes");
             }
         }
@@ -247,8 +260,23 @@ impl Cluster {
         let ids = Vec::from_iter(self.volumes.keys().copied());
         let before = Vec::from_iter(ids.iter().map(|id| self.tolerance(*id)));
         let is_on_its_disks = |it: &Self, id| it.data_holders(id).is_subset(&it.suitable(id));
-        let placed = BTreeSet::from_iter(ids.iter().filter(|id| is_on_its_disks(self, **id)));
+        // Shared data has the disks of its source, so a clone with other disks is on its own only by chance.
+        let chooses_disks = |id: VolumeId| {
+            let disks =
+                |pool: &VolumeId| self.world.state.pool_policy(*pool).and_then(|it| it.disks);
+            let own = self.policy(id).disks;
+            self.volumes[&id]
+                .writers
+                .iter()
+                .all(|it| disks(it).as_deref() == own.as_deref())
+        };
+        let is_placed = |id: &&VolumeId| chooses_disks(**id) && is_on_its_disks(self, **id);
+        let placed = BTreeSet::from_iter(ids.iter().filter(is_placed));
         let had_spare_machine = self.has_spare_machine();
+        let pools = self.world.state.catalog.pools.keys().copied();
+        let is_single =
+            |id: &VolumeId| (self.world.state.pool_policy(*id)).is_some_and(|it| it.replicas == 1);
+        let single_pools = BTreeSet::from_iter(pools.filter(is_single));
         let subject = command(self);
         self.settle()?;
         self.check_restored_volumes()?;
@@ -268,7 +296,13 @@ impl Cluster {
                 return Err(format!("{subject:?} takes {id:?} off its disks"));
             }
         }
-        match is_new && had_spare_machine && !self.has_spare_machine() {
+        // A pool that was created with one replica may be on either of two nodes, and its clones depend on that one.
+        let shares_single = is_new
+            && self.volumes[&subject]
+                .writers
+                .iter()
+                .any(|it| single_pools.contains(it));
+        match is_new && !shares_single && had_spare_machine && !self.has_spare_machine() {
             true => Err(format!("{subject:?} makes every machine indispensable")),
             false => Ok(()),
         }

@@ -287,7 +287,7 @@ impl World {
 
     fn setting(&self, group: GroupId) -> usize {
         let settings = self.state.chosen();
-        if self.is_raised(group) {
+        if self.is_raised(group, &self.usable()) {
             return self.separable(5);
         } else if group != GroupId::MASTER {
             return settings.replicas;
@@ -298,7 +298,7 @@ impl World {
     }
 
     /// Whether a group is metadata that is to get five voters, or to keep them.
-    fn is_raised(&self, group: GroupId) -> bool {
+    pub(super) fn is_raised(&self, group: GroupId, usable: &BTreeSet<NodeId>) -> bool {
         let machines = |nodes: BTreeSet<NodeId>| {
             BTreeSet::from_iter(self.locations(nodes).into_iter().map(|it| it.1)).len()
         };
@@ -307,21 +307,22 @@ impl World {
         self.state.level >= Level::LARGE_CLUSTERS
             && matches!(region, Some((Space::Meta, _)))
             && (self.state.settings.get("replicas")).is_none_or(|it| it == "default")
-            && (machines(&enrolled() & &self.usable()) >= 7
+            && (machines(&enrolled() & usable) >= 7
                 || machines(enrolled()) >= 6 && self.voters(group).len() >= 5)
     }
 
     /// The most voters up to `wanted` that can be apart.
-    fn separable(&self, wanted: usize) -> usize {
+    pub(super) fn separable(&self, wanted: usize) -> usize {
         let nodes = self.locations(self.state.enrolled_nodes(None));
         let mut counts = [7, 5].into_iter();
         let most = counts.find(|it| *it <= wanted && can_separate(&nodes, *it));
         most.unwrap_or(wanted.min(3))
     }
 
-    /// Whether the settings, drains and removals leave room for so many voters. Failures play no part.
+    /// Whether the settings, tags, drains and removals leave room for so many voters. Failures play no part.
     fn admin_allows(&self, group: GroupId, voters: usize) -> bool {
-        let nodes = self.state.nodes.values().filter(|node| !node.draining);
+        let nodes = self.state.nodes.iter().filter(|(_, node)| !node.draining);
+        let nodes = nodes.filter(|(id, _)| self.state.has_tag(**id, self.disks(group)));
         voters <= self.goal(group).min(nodes.count())
     }
 
@@ -665,7 +666,11 @@ impl World {
                 self.uses_every_node(*id, &usable)?;
                 continue;
             }
-            let goal = self.goal(*id);
+            let mut goal = self.goal(*id);
+            // The master group gets no further voters that the usable nodes cannot keep apart.
+            if *id == GroupId::MASTER && !can_separate(&self.locations(usable.clone()), goal) {
+                goal = goal.min(voters.len().max(self.state.chosen().replicas));
+            }
             let on_usable = placed.values().all(|placed| usable.contains(&placed.node));
             let (seats, copies) = (
                 target_voter_count(goal, usable.len()),
@@ -685,8 +690,9 @@ impl World {
                 || (copies > 1 && voters.iter().any(|voter| self.suspect.contains(voter)))
                 || self.groups[id].members.len() != copies
             {
+                let all = self.locations(self.state.enrolled_nodes(None));
                 return Err(format!(
-                    "{id}: {seats} {copies} {voters:?} {placed:?} {usable:?}"
+                    "{id}: {seats} {copies} {voters:?} {placed:?} {usable:?} of {all:?}"
                 ));
             }
         }
