@@ -12,8 +12,9 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
+use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::Reply;
+use polyfs_schema::vfs::{Call, Reply};
 
 pub use self::files::incomplete_files;
 use self::tail::Tail;
@@ -48,6 +49,23 @@ impl Surviving {
     }
 }
 
+/// Whether a call got EBADF because its handle was released while it waited for a flush. It then has no effect. The
+/// simulated programs may close a file that another thread uses, while a kernel delays the release.
+fn lost_race_with_release(history: &History, event: &Event) -> bool {
+    let (Call::Allocate { handle, .. } | Call::Write { handle, .. } | Call::Read { handle, .. }) =
+        event.call
+    else {
+        return false;
+    };
+    let releases = |other: &Event| {
+        other.client == event.client
+            && (event.invoked..end(event)).contains(&other.invoked)
+            && matches!(other.call, Call::Release { handle: released, .. } if released == handle)
+    };
+    matches!(event.ended, Some((_, Err(FsError::BadHandle))))
+        && history.events().iter().any(releases)
+}
+
 /// Finds the tails that make a history linearizable, or else those that explain most of it.
 #[must_use]
 pub fn check(start: &Tree, history: &History) -> Surviving {
@@ -66,7 +84,9 @@ pub fn check(start: &Tree, history: &History) -> Surviving {
             .zip(choice)
             .map(|(all, at)| &all[*at])
             .collect();
-        let kept = history.events().iter().filter_map(|event| {
+        let events = history.events().iter();
+        let events = events.filter(|event| !lost_race_with_release(history, event));
+        let kept = events.filter_map(|event| {
             tails
                 .iter()
                 .try_fold(event.clone(), |event, tail| tail.remainder(event))

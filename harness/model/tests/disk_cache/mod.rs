@@ -8,7 +8,7 @@ use polyfs_model::toy::{
 };
 use polyfs_seeds::Sweep;
 
-use super::{Weather, config, deferred, judge};
+use super::{Weather, config, deferred, judge, tell};
 
 /// Returns the number of hits.
 fn run(seed: u64, weather: Weather) -> Result<u64, String> {
@@ -43,6 +43,7 @@ fn run(seed: u64, weather: Weather) -> Result<u64, String> {
     };
     checked
         .map(|()| disk_cache_hits(&world))
+        .inspect_err(|_| tell(&world))
         .map_err(|failure| failure.text)
 }
 
