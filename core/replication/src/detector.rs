@@ -35,6 +35,10 @@ const OUTLIER_RATIO: u32 = 4;
 const DISK_LATE: Duration = Duration::from_millis(100);
 /// The same for a message or a timer. Flow control queues less, and a TCP retransmission takes longer.
 const RESPONSE_LATE: Duration = Duration::from_millis(180);
+/// What two connections may queue at once, however slow the uplink is.
+const BURST_BYTES: u64 = 256 << 10;
+/// Losses lower the measured rate too, and must not excuse longer delays.
+const BURST_TIME_MAX: Duration = Duration::from_millis(220);
 /// A timer this late shows a shortage of CPU time.
 const TIMER_LATE: Duration = Duration::from_millis(40);
 /// A request and its response pass through the executors' queues about this often.
@@ -134,6 +138,8 @@ pub struct Detector {
     busy_until: Instant,
     /// Until when its own bulk data may queue on its links.
     loaded_until: Instant,
+    /// How long a burst takes on its uplink, if that is known to be slow.
+    burst_time: Duration,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
     condition: Condition,
@@ -160,6 +166,7 @@ impl Detector {
             links: PeerLinks::default(),
             busy_until: now,
             loaded_until: now,
+            burst_time: Duration::ZERO,
             asked_until: now,
             condition: Condition::default(),
             hold_down: (now, Duration::ZERO),
@@ -204,6 +211,12 @@ impl Detector {
     /// Records that it moves bulk data, or has a slow uplink.
     pub fn note_load(&mut self, now: Instant) {
         self.loaded_until = self.clock.at(now) + BUSY_FOR / 2;
+    }
+
+    /// Sets its uplink in bytes per second, if that is known.
+    pub fn set_uplink_rate(&mut self, rate: Option<u64>) {
+        let millis = rate.map_or(0, |rate| BURST_BYTES * 1000 / rate.max(1));
+        self.burst_time = Duration::from_millis(millis).min(BURST_TIME_MAX);
     }
 
     /// Records how late a periodic timer has fired.
@@ -344,9 +357,13 @@ impl Detector {
 
     fn slow_responses(&self, now: Instant) -> Option<Condition> {
         let timers = self.timers.ongoing(now, RESPONSE_LATE);
+        // Its own bursts delay some probes and not others, as losses do.
+        let exceeds_burst = |(_, delay): &(Resource, Duration)| {
+            *delay >= RESPONSE_LATE + self.burst_time || planted!("bursts_count_as_loss")
+        };
         let (resource, delay) = timers
             .map(|delay| (Resource::Processor, delay))
-            .or_else(|| self.links.own_fault(now))?;
+            .or_else(|| self.links.own_fault(now).filter(exceeds_burst))?;
         self.is_outlier(now, delay, |report| report.response)
             .then_some(Condition::new(Fitness::Slow, resource, delay))
     }

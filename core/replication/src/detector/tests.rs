@@ -265,6 +265,23 @@ fn bulk_data_excuses_a_queue_but_no_loss() {
 }
 
 #[test]
+fn a_slow_uplink_excuses_the_delay_of_one_burst() {
+    let (slow, fast) = (1_250_000, 125_000_000);
+    for (rate, burst, verdict) in [(slow, 250, Healthy), (slow, 600, Slow), (fast, 250, Slow)] {
+        let mut world = World::warm(0, DiskWork::Log);
+        world.nodes[0].set_uplink_rate(Some(rate));
+        for step in 0..40 {
+            for peer in [1, 2] {
+                world.set_link((0, peer), 0, millis(burst * (step % 2)));
+            }
+            world.nodes[0].note_load(world.now);
+            world.run(millis(400));
+        }
+        assert_eq!(world.worst[0], verdict, "bursts of {burst} ms");
+    }
+}
+
+#[test]
 fn a_starved_node_is_an_outlier_unless_all_are_starved() {
     let mut world = World::warm(0, DiskWork::Log);
     world.timer_lateness[2] = millis(300);

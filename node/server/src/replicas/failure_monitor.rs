@@ -95,7 +95,9 @@ impl<R: Runtime> FailureMonitor<R> {
         }
         let (links, detector) = (self.context.links(), self.context.detector());
         let before = std::mem::replace(&mut self.transferred, links.transferred());
-        if before != self.transferred || links.uplink_rate().is_some_and(|rate| rate < FAST_RATE) {
+        let rate = links.uplink_rate();
+        detector.with(|it, _| it.set_uplink_rate(rate));
+        if before != self.transferred || rate.is_some_and(|rate| rate < FAST_RATE) {
             detector.with(Detector::note_load);
         }
         let (mut nodes, mut conns) = (Vec::new(), Vec::new());
