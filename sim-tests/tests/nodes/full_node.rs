@@ -114,7 +114,7 @@ fn a_write_waits_for_a_leader_that_restarts_beside_a_full_node() {
     each([0, 1], async |region| {
         let mut cluster = filled(false).await;
         pause(5).await;
-        let down = cluster.leader(DATA_REGIONS[region as usize]);
+        let down = cluster.leader(DATA_REGIONS[usize::from(region == 1)]);
         let down = down.filter(|it| *it != FULL).unwrap_or(1);
         let mount = cluster.mount(3 - down).await;
         cluster.kill(down).await;
