@@ -167,7 +167,8 @@ def failed_restart(host: Host) -> None:
     until("the agent starts it later", lambda: state("Running") == "true", 60)
     host.sh("docker stop frail; sleep 6")
     assert state("Running") == "false"
-    host.sh("docker rm frail; docker volume rm frail")
+    host.sh("docker rm frail")
+    until("the crashed mount expires", lambda: host.poll("docker volume rm frail"))
 
 
 def outage(host: Host) -> None:
