@@ -21,12 +21,12 @@ use core::time::Duration;
 
 use polyfs_schema::condition::{Condition, Fitness, PeerReport, Resource};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::limits::STALLED_DISK;
+use polyfs_schema::limits::{FAST_RATE, STALLED_DISK};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use self::gauge::{Gauge, WINDOW};
-use self::links::PeerLinks;
+use self::links::{Load, PeerLinks};
 use crate::allowance::Allowance;
 
 /// An outlier is this many times slower than its fastest peer.
@@ -35,10 +35,6 @@ const OUTLIER_RATIO: u32 = 4;
 const DISK_LATE: Duration = Duration::from_millis(100);
 /// The same for a message or a timer. Flow control queues less, and a TCP retransmission takes longer.
 const RESPONSE_LATE: Duration = Duration::from_millis(180);
-/// What two connections may queue at once, however slow the uplink is.
-const BURST_BYTES: u64 = 256 << 10;
-/// Losses lower the measured rate too, and must not excuse longer delays.
-const BURST_TIME_MAX: Duration = Duration::from_millis(220);
 /// A timer this late shows a shortage of CPU time.
 const TIMER_LATE: Duration = Duration::from_millis(40);
 /// A request and its response pass through the executors' queues about this often.
@@ -138,8 +134,10 @@ pub struct Detector {
     busy_until: Instant,
     /// Until when its own bulk data may queue on its links.
     loaded_until: Instant,
-    /// How long a burst takes on its uplink, if that is known to be slow.
-    burst_time: Duration,
+    /// When [`Self::note_transfer`] was last called.
+    transfer_noted: Instant,
+    /// Its uplink is slow, and was mostly in use until then.
+    is_uplink_full: bool,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
     condition: Condition,
@@ -166,7 +164,8 @@ impl Detector {
             links: PeerLinks::default(),
             busy_until: now,
             loaded_until: now,
-            burst_time: Duration::ZERO,
+            transfer_noted: now,
+            is_uplink_full: false,
             asked_until: now,
             condition: Condition::default(),
             hold_down: (now, Duration::ZERO),
@@ -208,15 +207,19 @@ impl Detector {
         self.busy_until = self.clock.at(now) + BUSY_FOR;
     }
 
-    /// Records that it moves bulk data, or has a slow uplink.
-    pub fn note_load(&mut self, now: Instant) {
-        self.loaded_until = self.clock.at(now) + BUSY_FOR / 2;
-    }
-
-    /// Sets its uplink in bytes per second, if that is known.
-    pub fn set_uplink_rate(&mut self, rate: Option<u64>) {
-        let millis = rate.map_or(0, |rate| BURST_BYTES * 1000 / rate.max(1));
-        self.burst_time = Duration::from_millis(millis).min(BURST_TIME_MAX);
+    /// Records the bulk bytes that it has moved since the last call, and its uplink in bytes per second, if that is known.
+    pub fn note_transfer(&mut self, now: Instant, bytes: u64, uplink: Option<u64>) {
+        let now = self.clock.at(now);
+        let span = now.since(core::mem::replace(&mut self.transfer_noted, now));
+        let slow_rate = uplink.filter(|rate| *rate < FAST_RATE);
+        if bytes > 0 || slow_rate.is_some() {
+            self.loaded_until = now + BUSY_FOR / 2;
+        }
+        // A queue keeps the link busy, and a wait for a retransmission leaves it idle. Losses also lower the measured rate.
+        self.is_uplink_full = slow_rate.is_some_and(|rate| {
+            let capacity = u128::from(rate) * span.as_millis() / 1000;
+            u128::from(bytes) * 2 > capacity || planted!("loss_counts_as_queue")
+        });
     }
 
     /// Records how late a periodic timer has fired.
@@ -270,8 +273,14 @@ impl Detector {
     /// Records the response to a probe, or its failure.
     pub fn probe_ended(&mut self, now: Instant, peer: NodeId, report: Option<PeerReport>) {
         let now = self.clock.at(now);
-        self.links
-            .probe_ended(now, peer, report, now < self.loaded_until);
+        let load = if self.is_uplink_full && !planted!("bursts_count_as_loss") {
+            Load::Full
+        } else if now < self.loaded_until || report.is_some_and(|it| it.is_loaded) {
+            Load::Bulk
+        } else {
+            Load::Light
+        };
+        self.links.probe_ended(now, peer, report, load);
     }
 
     /// Records a peer that cannot be probed because it runs an older release. Its disk is assumed to work.
@@ -357,13 +366,9 @@ impl Detector {
 
     fn slow_responses(&self, now: Instant) -> Option<Condition> {
         let timers = self.timers.ongoing(now, RESPONSE_LATE);
-        // Its own bursts delay some probes and not others, as losses do.
-        let exceeds_burst = |(_, delay): &(Resource, Duration)| {
-            *delay >= RESPONSE_LATE + self.burst_time || planted!("bursts_count_as_loss")
-        };
         let (resource, delay) = timers
             .map(|delay| (Resource::Processor, delay))
-            .or_else(|| self.links.own_fault(now).filter(exceeds_burst))?;
+            .or_else(|| self.links.own_fault(now))?;
         self.is_outlier(now, delay, |report| report.response)
             .then_some(Condition::new(Fitness::Slow, resource, delay))
     }

@@ -27,6 +27,13 @@ impl Gauge {
         self.0[index] = self.0[index].max((slot, delay));
     }
 
+    /// Adds the delays of another gauge.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (own, other) in self.0.iter_mut().zip(other.0) {
+            *own = other.max(*own);
+        }
+    }
+
     fn within(&self, now: Instant, slots: u32) -> impl Iterator<Item = Duration> {
         let is_recent = move |slot: u64| slot + u64::from(slots) > slot_of(now);
         let recent = self.0.iter().filter(move |(slot, _)| is_recent(*slot));

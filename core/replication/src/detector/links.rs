@@ -21,6 +21,16 @@ const REPORT_LIFE: Duration = Duration::from_secs(3);
 /// A longer round trip becomes the norm after one to two of these. A distant node is not at fault.
 const BASELINE_PERIOD: Duration = Duration::from_secs(300);
 
+/// The traffic beside a probe.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Load {
+    Light,
+    /// One of the two nodes moves bulk data.
+    Bulk,
+    /// This node fills its slow uplink.
+    Full,
+}
+
 #[derive(Debug, Default)]
 struct Peer {
     is_measured: bool,
@@ -31,6 +41,8 @@ struct Peer {
     latest: [Duration; 2],
     /// The round trips in excess of twice the usual one.
     delays: Gauge,
+    /// The same by the time of sending, at which one hiccup of all links counts once.
+    delays_by_start: Gauge,
     report: Option<(Instant, PeerReport)>,
     /// The report is not the peer's own.
     is_assumed: bool,
@@ -42,20 +54,24 @@ impl Peer {
         (now.since(*at) < REPORT_LIFE).then_some(report)
     }
 
-    fn record(&mut self, now: Instant, round_trip: Duration, is_loaded: bool) {
+    fn record(&mut self, now: Instant, sent: Instant, load: Load) {
+        let round_trip = now.since(sent);
         let (began, least) = self.baseline.get_or_insert((now, [round_trip; 2]));
         if now.since(*began) >= BASELINE_PERIOD {
             (*began, *least) = (now, [round_trip, least[0]]);
         }
         least[0] = least[0].min(round_trip);
-        let mut usual = least[0].min(least[1]);
-        if is_loaded {
+        let shortest = least[0].min(least[1]);
+        let usual = match load {
+            Load::Light => shortest,
             // A queue delays every probe, and a loss only some.
-            usual = usual.max(self.latest[0].min(self.latest[1]));
-        }
+            Load::Bulk => shortest.max(self.latest[0].min(self.latest[1])),
+            Load::Full => round_trip,
+        };
         self.latest = [round_trip, self.latest[0]];
-        self.delays
-            .record(now, round_trip.saturating_sub(usual * 2));
+        let delay = round_trip.saturating_sub(usual * 2);
+        self.delays.record(now, delay);
+        self.delays_by_start.record(sent, delay);
     }
 }
 
@@ -93,11 +109,11 @@ impl PeerLinks {
         now: Instant,
         node: NodeId,
         report: Option<PeerReport>,
-        is_loaded: bool,
+        load: Load,
     ) {
         let peer = self.0.entry(node).or_default();
         if let Some((sent, report)) = peer.probe_sent.take().zip(report) {
-            peer.record(now, now.since(sent), is_loaded || report.is_loaded);
+            peer.record(now, sent, load);
             self.receive(now, node, report);
         }
     }
@@ -124,27 +140,27 @@ impl PeerLinks {
     }
 
     /// The measured links to peers that respond.
-    fn measured(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Gauge, &PeerReport)> {
+    fn measured(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer, &PeerReport)> {
         let measured = self.0.iter().filter(|(_, peer)| peer.is_measured);
-        measured.filter_map(move |(node, peer)| Some((*node, &peer.delays, peer.report(now)?)))
+        measured.filter_map(move |(node, peer)| Some((*node, peer, peer.report(now)?)))
     }
 
     /// Those of them whose peers take no blame.
-    fn own(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Gauge)> {
+    fn own(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
         let own = self.measured(now);
         let own = own.filter(|(.., report)| !report.delays_links);
-        own.map(|(node, delays, _)| (node, delays))
+        own.map(|(node, peer, _)| (node, peer))
     }
 
     pub(super) fn are_mostly_late(&self, now: Instant) -> bool {
         let late = self.measured(now);
-        let late = late.filter(|(_, delays, _)| delays.longest(now) >= RESPONSE_LATE);
+        let late = late.filter(|(_, peer, _)| peer.delays.longest(now) >= RESPONSE_LATE);
         late.count() * 2 > self.measured(now).count()
     }
 
     /// The repeated delay of its best link, if that is late.
     pub(super) fn least_delay(&self, now: Instant) -> Duration {
-        let delays = self.measured(now).map(|(_, it, _)| it.repeated(now));
+        let delays = self.measured(now).map(|(_, it, _)| it.delays.repeated(now));
         let least = delays.min().filter(|it| *it >= RESPONSE_LATE);
         least.unwrap_or_default()
     }
@@ -166,18 +182,25 @@ impl PeerLinks {
     }
 
     pub(super) fn longest_own_delay(&self, now: Instant) -> Duration {
-        let delays = self.own(now).map(|(_, delays)| delays.longest(now));
+        let delays = self.own(now).map(|(_, peer)| peer.delays.longest(now));
         delays.max().unwrap_or_default()
     }
 
     /// The worst ongoing delay that no peer takes the blame for.
     pub(super) fn own_fault(&self, now: Instant) -> Option<(Resource, Duration)> {
-        let ongoing =
-            |(node, delays): (_, &Gauge)| Some((delays.ongoing(now, RESPONSE_LATE)?, node));
-        let (delay, node) = self.own(now).filter_map(ongoing).max()?;
-        match self.are_mostly_late(now) {
-            true => Some((Resource::Network, delay)),
-            false => Some((Resource::Link(node), delay)),
+        let ongoing = |delays: &Gauge| delays.ongoing(now, RESPONSE_LATE);
+        let each = self.own(now);
+        let each = each.filter_map(|(node, peer)| Some((ongoing(&peer.delays)?, node)));
+        let worst = each.max();
+        if !self.are_mostly_late(now) {
+            return worst.map(|(delay, node)| (Resource::Link(node), delay));
         }
+        // The links have one cause, so their delays count together.
+        let mut all = Gauge::default();
+        for (_, peer) in self.own(now) {
+            all.merge(&peer.delays_by_start);
+        }
+        let delay = ongoing(&all).max(worst.map(|(delay, _)| delay))?;
+        Some((Resource::Network, delay))
     }
 }

@@ -257,7 +257,7 @@ fn bulk_data_excuses_a_queue_but_no_loss() {
             for peer in [1, 2] {
                 world.set_link((0, peer), percent, queue * step.min(8) / 8);
             }
-            world.nodes[0].note_load(world.now);
+            world.nodes[0].note_transfer(world.now, 1 << 20, None);
             world.run(millis(250));
         }
         assert_eq!(world.worst[0], verdict);
@@ -265,20 +265,36 @@ fn bulk_data_excuses_a_queue_but_no_loss() {
 }
 
 #[test]
-fn a_slow_uplink_excuses_the_delay_of_one_burst() {
+fn a_slow_uplink_excuses_delays_only_while_it_is_full() {
     let (slow, fast) = (1_250_000, 125_000_000);
-    for (rate, burst, verdict) in [(slow, 250, Healthy), (slow, 600, Slow), (fast, 250, Slow)] {
+    for (rate, percent, verdict) in [(slow, 90, Healthy), (slow, 20, Slow), (fast, 90, Slow)] {
         let mut world = World::warm(0, DiskWork::Log);
-        world.nodes[0].set_uplink_rate(Some(rate));
         for step in 0..40 {
             for peer in [1, 2] {
-                world.set_link((0, peer), 0, millis(burst * (step % 2)));
+                world.set_link((0, peer), 0, millis(250 * (step % 2)));
             }
-            world.nodes[0].note_load(world.now);
+            let bytes = rate * percent / 100 * 2 / 5;
+            world.nodes[0].note_transfer(world.now, bytes, Some(rate));
             world.run(millis(400));
         }
-        assert_eq!(world.worst[0], verdict, "bursts of {burst} ms");
+        assert_eq!(world.worst[0], verdict, "{percent}% of {rate} B/s in use");
     }
+}
+
+#[test]
+fn the_delays_of_a_nodes_links_count_together_but_one_hiccup_counts_once() {
+    let delay_one_probe = |world: &mut World, delays: [u64; 2]| {
+        for peer in [1, 2] {
+            world.set_link((0, peer), 0, millis(delays[peer - 1]));
+        }
+        world.run(millis(250));
+        world.links = Default::default();
+        world.run(millis(1000))[0]
+    };
+    let mut world = World::warm(0, DiskWork::Log);
+    assert_eq!(delay_one_probe(&mut world, [300, 900]), Healthy);
+    assert_eq!(delay_one_probe(&mut world, [0, 300]), Healthy);
+    assert_eq!(delay_one_probe(&mut world, [300, 0]), Slow);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use polyfs_replication::detector::Detector;
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::{FAST_RATE, RAFT_HEARTBEAT};
+use polyfs_schema::limits::RAFT_HEARTBEAT;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
@@ -95,11 +95,9 @@ impl<R: Runtime> FailureMonitor<R> {
         }
         let (links, detector) = (self.context.links(), self.context.detector());
         let before = std::mem::replace(&mut self.transferred, links.transferred());
-        let rate = links.uplink_rate();
-        detector.with(|it, _| it.set_uplink_rate(rate));
-        if before != self.transferred || rate.is_some_and(|rate| rate < FAST_RATE) {
-            detector.with(Detector::note_load);
-        }
+        // The total falls when a connection closes.
+        let (bytes, rate) = (self.transferred.saturating_sub(before), links.uplink_rate());
+        detector.with(|it, now| it.note_transfer(now, bytes, rate));
         let (mut nodes, mut conns) = (Vec::new(), Vec::new());
         for node in self.peers.0.iter().copied() {
             match links.to(node) {
