@@ -60,6 +60,7 @@ pub mod staging;
 pub mod state;
 pub mod store;
 pub mod timeline;
+mod transfer;
 pub mod types;
 pub mod vote_observer;
 pub mod wakeups;

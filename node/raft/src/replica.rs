@@ -14,8 +14,8 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use openraft::errors::Fatal;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
@@ -23,9 +23,7 @@ use parking_lot::Mutex;
 use polyfs_net::conn::Conn;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::wire::{
-    AppendStop, Message, RaftCall, RaftReply, Refused, Reply, TransferRefusal, VoteAsk,
-};
+use polyfs_net::wire::{AppendStop, Message, RaftCall, RaftReply, Refused, Reply, VoteAsk};
 use polyfs_replication::allowance::Allowance;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
@@ -557,10 +555,7 @@ impl<R: Runtime> Replica<R> {
             }
             RaftCall::Transfer { from, to, last } => {
                 let request = TransferLeaderRequest::new(from, to, last);
-                raft.handle_transfer_leader(request).await.map_or_else(
-                    |_| Err(Refused::Stopping),
-                    |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
-                )
+                crate::transfer::handle(&raft, request).await
             }
             call => self.inbound.handle(&raft, call, payload).await,
         };
@@ -721,15 +716,4 @@ fn vote_request<R: Runtime>(ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
     let mut request = VoteRequest::new(ask.vote, ask.last);
     request.leadership_transfer = ask.transfer;
     request
-}
-
-fn transfer_refusal<R: Runtime>(error: TransferLeaderError<TypeConfig<R>>) -> TransferRefusal {
-    match error {
-        TransferLeaderError::VoteChanged { expected, actual } => {
-            TransferRefusal::VoteChanged { expected, actual }
-        }
-        TransferLeaderError::LogNotFlushed { expected, actual } => {
-            TransferRefusal::LogNotFlushed { expected, actual }
-        }
-    }
 }
