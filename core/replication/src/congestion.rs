@@ -30,6 +30,10 @@ const CAUTIOUS_ROUNDS: u32 = 3;
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
 /// An idle window halves after this plus two round trips, because TCP's own window shrinks too.
 const IDLE: Duration = Duration::from_millis(200);
+/// A wait for an acknowledgement that exceeds two round trips by this much may be a TCP retransmission.
+const RETRANSMISSION: Duration = Duration::from_millis(180);
+/// A path that has had three such waits within this time loses packets.
+const LOSSES_WITHIN: Duration = Duration::from_secs(8);
 
 /// A fragment or ping that is not acknowledged yet.
 #[derive(Debug)]
@@ -78,6 +82,9 @@ pub struct Window {
     is_yielding: bool,
     /// The shortest recent round trip, and its time. Unlike `unloaded`, it outlasts the queues of other connections.
     shortest: Option<(Duration, Instant)>,
+    last_ack: Instant,
+    /// When the latest waits for a retransmission ended, newest first.
+    losses: [Option<Instant>; 3],
 }
 
 fn scaled(bytes: usize, times: Duration, per: Duration) -> usize {
@@ -106,6 +113,8 @@ impl Window {
             delay: Duration::ZERO,
             is_yielding: false,
             shortest: None,
+            last_ack: now,
+            losses: [None; 3],
         }
     }
 
@@ -143,6 +152,19 @@ impl Window {
             false => self.target(),
         };
         self.delay >= target / 3
+    }
+
+    /// Whether it waits for a retransmission, and has recently done so several times.
+    #[must_use]
+    pub fn is_losing_packets(&self, now: Instant) -> bool {
+        let is_repeated = self.losses[2].is_some_and(|at| now.since(at) < LOSSES_WITHIN);
+        is_repeated && self.awaits_retransmission(now)
+    }
+
+    fn awaits_retransmission(&self, now: Instant) -> bool {
+        self.flights.front().is_some_and(|first| {
+            now.since(first.sent.max(self.last_ack)) >= RETRANSMISSION + self.round_trip() * 2
+        })
     }
 
     /// Whether everything sent is acknowledged.
@@ -217,6 +239,10 @@ impl Window {
     /// Records the next acknowledgement; `arrived` is by the peer's clock. Returns the bytes that it covers, or `None` if
     /// nothing was in flight.
     pub fn acknowledged(&mut self, now: Instant, arrived: Instant) -> Option<usize> {
+        if self.awaits_retransmission(now) {
+            self.losses = [Some(now), self.losses[0], self.losses[1]];
+        }
+        self.last_ack = now;
         let flight = self.flights.pop_front()?;
         self.in_flight -= flight.bytes;
         let took = now.since(flight.sent);
@@ -336,6 +362,25 @@ mod tests {
             }
             (bytes / (seconds * mbit * 1250), worst.as_millis())
         }
+    }
+
+    #[test]
+    fn only_repeated_waits_for_retransmissions_show_losses() {
+        // Returns whether the window reports losses just before the acknowledgement.
+        let ping = |path: &mut Path, millis: u64| {
+            path.window.sent(path.now, 0);
+            path.now = path.now + Duration::from_millis(millis);
+            let is_losing = path.window.is_losing_packets(path.now);
+            path.window.acknowledged(path.now, path.now).unwrap();
+            is_losing
+        };
+        let mut near = Path::new();
+        let verdicts = [1, 210, 210, 210, 1, 210].map(|millis| ping(&mut near, millis));
+        assert_eq!(verdicts, [false, false, false, false, false, true]);
+        near.now = near.now + LOSSES_WITHIN;
+        assert!(!ping(&mut near, 210), "old losses count");
+        let mut distant = Path::new();
+        assert!((0..20).all(|_| !ping(&mut distant, 300)));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// A connection is stalled if nothing that it sent was answered for this long, plus two round trips.
@@ -33,6 +34,10 @@ const TRIAL_BACKOFF: Backoff = Backoff::millis(1_000, 8_000);
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// How long the direct path must pass its tests. It grows with each flap.
 const PROBATION: Backoff = Backoff::millis(3_000, 60_000);
+/// A path loses packets if one echo takes this much longer than twice another. A TCP retransmission takes longer.
+const ECHO_SPREAD_MAX: Duration = Duration::from_millis(150);
+/// Such a path passes a few tests by chance, so its probation doubles this often.
+const LOSSY_DOUBLINGS: u32 = 2;
 /// A direct path that fails within this time after a return is flapping.
 const FLAP_WITHIN: Duration = Duration::from_secs(60);
 /// The pause before a node redials a lost peer that it does not need. Behind NAT, only that keeps the node reachable.
@@ -79,6 +84,8 @@ pub struct Paths {
     pub relay: Option<NodeId>,
     /// The connection in use is [stalled](STALL).
     pub is_stalled: bool,
+    /// The direct connection is in use, and waits for one of a series of retransmissions.
+    pub is_losing_packets: bool,
 }
 
 impl Paths {
@@ -174,6 +181,14 @@ impl Retry {
     }
 }
 
+/// The tests that a direct connection has passed.
+#[derive(Clone, Copy, Debug)]
+struct Probation {
+    since: Instant,
+    fastest: Duration,
+    slowest: Duration,
+}
+
 /// The route to one node.
 #[derive(Debug, Default)]
 pub struct Route {
@@ -193,9 +208,10 @@ pub struct Route {
     relay: Option<NodeId>,
     seems_exited: bool,
     trials: Retry,
-    is_probing: bool,
-    /// Since when the direct connection has passed its tests.
-    stable_since: Option<Instant>,
+    probing_since: Option<Instant>,
+    probation: Option<Probation>,
+    /// The direct path has lost packets since the relay was taken.
+    is_lossy: bool,
     returned: Option<Instant>,
     flaps: u32,
 }
@@ -239,12 +255,15 @@ impl Route {
     /// Whether the direct connection may carry the tunnels of other pairs.
     #[must_use]
     pub const fn trusts_direct(&self) -> bool {
-        self.paths.relay.is_none() || self.stable_since.is_some()
+        self.paths.relay.is_none() || self.probation.is_some()
     }
 
     /// Decides the next actions.
-    pub fn handle_input(&mut self, now: Instant, paths: Paths, input: Input) -> Vec<Action> {
+    pub fn handle_input(&mut self, now: Instant, mut paths: Paths, input: Input) -> Vec<Action> {
         self.now = now;
+        // A node's failure detector moves its leaders away from such a link. A mount has only the relay.
+        paths.is_stalled |=
+            paths.is_losing_packets && !self.is_node && !planted!("mount_bears_loss");
         self.observe(paths);
         let mut actions = Vec::new();
         self.record(input, &mut actions);
@@ -288,7 +307,7 @@ impl Route {
         if paths.relay.is_some() && self.relay.is_none() {
             let is_flap = self.returned.is_some_and(|at| now.since(at) < FLAP_WITHIN);
             self.flaps = if is_flap { self.flaps + 1 } else { 0 };
-            self.trials = Retry::default();
+            (self.trials, self.is_lossy) = (Retry::default(), false);
         }
         if paths.is_connected() {
             if paths.relay.is_none() && self.relay.is_some() {
@@ -300,7 +319,7 @@ impl Route {
             restores.back_off(now, &RESTORE_BACKOFF);
         }
         if !paths.has_direct || paths.relay.is_none() {
-            self.stable_since = None;
+            self.probation = None;
         }
         if paths.works() {
             self.searches.count = 0;
@@ -349,20 +368,33 @@ impl Route {
             }
             Input::OfferTaken => self.search = Search::Idle,
             Input::Probed { has_passed } => {
-                self.is_probing = false;
+                let took = now.since(self.probing_since.take().unwrap_or(now));
                 if paths.relay.is_none() {
                     return;
                 }
-                if has_passed && paths.has_direct {
-                    self.stable_since.get_or_insert(now);
+                if has_passed && paths.has_direct && self.accept_echo(took) {
                     self.trials.at = now + PROBE_EVERY;
                 } else {
-                    self.stable_since = None;
+                    self.probation = None;
                     self.trials.back_off(now, &TRIAL_BACKOFF);
                     actions.push(Action::CloseDirect);
                 }
             }
         }
+    }
+
+    /// Records the time of an echo. Returns whether the direct path still seems better than the relay.
+    fn accept_echo(&mut self, took: Duration) -> bool {
+        let probation = self.probation.get_or_insert(Probation {
+            since: self.now,
+            fastest: took,
+            slowest: took,
+        });
+        probation.fastest = probation.fastest.min(took);
+        probation.slowest = probation.slowest.max(took);
+        let is_even = probation.slowest <= probation.fastest * 2 + ECHO_SPREAD_MAX;
+        self.is_lossy |= !is_even;
+        is_even || self.paths.is_stalled || planted!("lossy_path_passes")
     }
 
     fn note_unreachable(&mut self, through: Option<NodeId>) {
@@ -412,13 +444,16 @@ impl Route {
     fn test_direct(&mut self, actions: &mut Vec<Action>) {
         let probation = match self.paths.is_stalled {
             true => Duration::ZERO,
-            false => PROBATION.at(self.flaps),
+            false => PROBATION.at(self.flaps + u32::from(self.is_lossy) * LOSSY_DOUBLINGS),
         };
-        let is_stable = |since| self.now.since(since) >= probation;
-        if self.stable_since.is_some_and(is_stable) && !self.is_probing {
+        if self.probing_since.is_some() {
+            return;
+        }
+        let is_stable = |it: Probation| self.now.since(it.since) >= probation;
+        if self.probation.is_some_and(is_stable) {
             actions.push(Action::CloseRelayed);
-        } else if self.now >= self.trials.at && !self.is_probing {
-            self.is_probing = self.paths.has_direct;
+        } else if self.now >= self.trials.at {
+            self.probing_since = self.paths.has_direct.then_some(self.now);
             match self.paths.has_direct {
                 true => actions.push(Action::Probe),
                 false => self.dial(actions),

@@ -14,6 +14,8 @@ enum Link {
     Rejects,
     Drops,
     DropsLargePackets,
+    /// Every so many echoes wait for a retransmission.
+    DelaysEchoes(usize),
 }
 
 struct Model {
@@ -47,10 +49,16 @@ impl Model {
     fn feed(&mut self, input: Input) {
         self.paths.is_stalled =
             self.paths.has_direct && self.paths.relay.is_none() && self.link != Link::Works;
+        self.paths.is_losing_packets &= self.paths.relay.is_none();
         for action in self.route.handle_input(self.now, self.paths, input) {
             let millis = match (action, self.link) {
                 (Action::Dial, Link::Drops) => 2_000,
                 (Action::Probe, Link::Drops | Link::DropsLargePackets) => 1_000,
+                (Action::Probe, Link::DelaysEchoes(every))
+                    if self.count(|it| *it == Action::Probe) % every == 1 % every =>
+                {
+                    210
+                }
                 _ => 0,
             };
             let is_repeated = self.pending.iter().any(|it| it.1 == action);
@@ -86,7 +94,7 @@ impl Model {
                 return Input::OfferTaken;
             }
             Action::Probe => {
-                let has_passed = self.link == Link::Works;
+                let has_passed = matches!(self.link, Link::Works | Link::DelaysEchoes(_));
                 return Input::Probed { has_passed };
             }
             Action::CloseDirect => self.paths.has_direct = false,
@@ -148,6 +156,38 @@ fn a_broken_link_is_relayed_until_it_has_been_stable() {
         assert_eq!(model.paths.relay, Some(RELAY), "{link:?}");
         model.run(11_000);
         assert_eq!((model.paths.relay, model.paths.has_direct), (None, true));
+    }
+}
+
+#[test]
+fn a_lossy_link_stays_relayed_but_a_distant_one_does_not() {
+    for (every, relay) in [(4, Some(RELAY)), (15, Some(RELAY)), (1, None)] {
+        let mut model = Model::new(Link::Drops);
+        model.run(400);
+        model.link = Link::DelaysEchoes(every);
+        for _ in 0..1_200 {
+            model.run(100);
+            if model.paths.relay.is_none() {
+                break;
+            }
+        }
+        assert_eq!(model.paths.relay, relay, "one echo in {every} is late");
+        model.link = Link::Works;
+        model.run(25_000);
+        assert_eq!(model.paths.relay, None);
+    }
+}
+
+#[test]
+fn a_mount_leaves_a_lossy_link_but_a_node_does_not() {
+    for (is_node, relay) in [(false, Some(RELAY)), (true, None)] {
+        let mut model = Model::new(Link::Works);
+        model.route = Route::new(is_node);
+        model.run(100);
+        model.paths.is_losing_packets = true;
+        model.feed(Input::Changed);
+        model.run(400);
+        assert_eq!(model.paths.relay, relay, "is a node: {is_node}");
     }
 }
 

@@ -114,6 +114,10 @@ impl Outbox {
             .set_yielding(has_commits && self.fragment_bytes_min == 0);
     }
 
+    pub(super) fn is_losing_packets(&self, now: Instant) -> bool {
+        self.window.is_losing_packets(now)
+    }
+
     pub(super) fn round_trip(&self) -> Duration {
         self.window.round_trip()
     }

@@ -19,7 +19,13 @@ impl Conn {
         })
     }
 
-    /// Sets the function that is called at each check while the connection is stalled.
+    /// Whether it is direct, and waits for one of a series of retransmissions.
+    pub(crate) fn is_losing_packets(&self) -> bool {
+        let (now, out) = ((self.clock)(), self.out.lock());
+        self.relay.is_none() && (out.as_ref()).is_some_and(|out| out.outbox.is_losing_packets(now))
+    }
+
+    /// Sets the function that is called at each check while the connection is stalled or losing packets.
     pub(crate) fn on_stall(&self, report: Box<dyn Fn() + Send + Sync>) {
         self.on_stall.get_or_init(|| report);
     }
@@ -41,7 +47,9 @@ impl Conn {
                     tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
                     return self.close();
                 }
-                if let Some(report) = self.on_stall.get().filter(|_| self.is_stalled()) {
+                if let Some(report) = self.on_stall.get()
+                    && (self.is_stalled() || self.is_losing_packets())
+                {
                     report();
                 }
             }

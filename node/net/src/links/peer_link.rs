@@ -78,6 +78,7 @@ impl PeerLink {
             has_direct: self.direct().is_some(),
             relay: live.as_ref().and_then(|conn| conn.relay()),
             is_stalled: live.as_ref().is_some_and(|conn| conn.is_stalled()),
+            is_losing_packets: live.as_ref().is_some_and(|conn| conn.is_losing_packets()),
         };
         let actions = self.route.handle_input(now, paths, input);
         if live.is_some() || !self.route.is_connecting() {
