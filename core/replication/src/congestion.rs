@@ -5,6 +5,7 @@
 //! is a delay-based controller and never retransmits: TCP does that.
 
 use alloc::collections::VecDeque;
+use core::ops::Range;
 use core::time::Duration;
 
 use polyfs_schema::planted;
@@ -85,6 +86,8 @@ pub struct Window {
     last_ack: Instant,
     /// When the latest waits for a retransmission ended, newest first.
     losses: [Option<Instant>; 3],
+    /// The latest such wait, until it is taken.
+    loss: Option<Range<Instant>>,
 }
 
 fn scaled(bytes: usize, times: Duration, per: Duration) -> usize {
@@ -115,6 +118,7 @@ impl Window {
             shortest: None,
             last_ack: now,
             losses: [None; 3],
+            loss: None,
         }
     }
 
@@ -158,13 +162,17 @@ impl Window {
     #[must_use]
     pub fn is_losing_packets(&self, now: Instant) -> bool {
         let is_repeated = self.losses[2].is_some_and(|at| now.since(at) < LOSSES_WITHIN);
-        is_repeated && self.awaits_retransmission(now)
+        is_repeated && self.awaits_retransmission_since(now).is_some()
     }
 
-    fn awaits_retransmission(&self, now: Instant) -> bool {
-        self.flights.front().is_some_and(|first| {
-            now.since(first.sent.max(self.last_ack)) >= RETRANSMISSION + self.round_trip() * 2
-        })
+    /// The latest wait for a retransmission that has ended since the last call.
+    pub fn take_retransmission(&mut self) -> Option<Range<Instant>> {
+        self.loss.take()
+    }
+
+    fn awaits_retransmission_since(&self, now: Instant) -> Option<Instant> {
+        let began = self.flights.front()?.sent.max(self.last_ack);
+        (now.since(began) >= RETRANSMISSION + self.round_trip() * 2).then_some(began)
     }
 
     /// Whether everything sent is acknowledged.
@@ -239,7 +247,8 @@ impl Window {
     /// Records the next acknowledgement; `arrived` is by the peer's clock. Returns the bytes that it covers, or `None` if
     /// nothing was in flight.
     pub fn acknowledged(&mut self, now: Instant, arrived: Instant) -> Option<usize> {
-        if self.awaits_retransmission(now) {
+        if let Some(began) = self.awaits_retransmission_since(now) {
+            self.loss = Some(began..now);
             self.losses = [Some(now), self.losses[0], self.losses[1]];
         }
         self.last_ack = now;
@@ -377,6 +386,9 @@ mod tests {
         let mut near = Path::new();
         let verdicts = [1, 210, 210, 210, 1, 210].map(|millis| ping(&mut near, millis));
         assert_eq!(verdicts, [false, false, false, false, false, true]);
+        let wait = near.now - Duration::from_millis(210)..near.now;
+        assert_eq!(near.window.take_retransmission(), Some(wait));
+        assert_eq!(near.window.take_retransmission(), None);
         near.now = near.now + LOSSES_WITHIN;
         assert!(!ping(&mut near, 210), "old losses count");
         let mut distant = Path::new();

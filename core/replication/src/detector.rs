@@ -17,6 +17,7 @@ mod links;
 mod tests;
 
 use alloc::vec::Vec;
+use core::ops::Range;
 use core::time::Duration;
 
 use polyfs_schema::condition::{Condition, Fitness, PeerReport, Resource};
@@ -136,8 +137,9 @@ pub struct Detector {
     loaded_until: Instant,
     /// When [`Self::note_transfer`] was last called.
     transfer_noted: Instant,
-    /// Its uplink is slow, and was mostly in use until then.
-    is_uplink_full: bool,
+    is_uplink_slow: bool,
+    /// The last such call that found its slow uplink mostly in use.
+    uplink_filled: Option<Instant>,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
     condition: Condition,
@@ -165,7 +167,8 @@ impl Detector {
             busy_until: now,
             loaded_until: now,
             transfer_noted: now,
-            is_uplink_full: false,
+            is_uplink_slow: false,
+            uplink_filled: None,
             asked_until: now,
             condition: Condition::default(),
             hold_down: (now, Duration::ZERO),
@@ -216,10 +219,23 @@ impl Detector {
             self.loaded_until = now + BUSY_FOR / 2;
         }
         // A queue keeps the link busy, and a wait for a retransmission leaves it idle. Losses also lower the measured rate.
-        self.is_uplink_full = slow_rate.is_some_and(|rate| {
+        let is_full = slow_rate.is_some_and(|rate| {
             let capacity = u128::from(rate) * span.as_millis() / 1000;
             u128::from(bytes) * 2 > capacity || planted!("loss_counts_as_queue")
         });
+        self.is_uplink_slow = slow_rate.is_some();
+        self.uplink_filled = is_full.then_some(now).or(self.uplink_filled);
+    }
+
+    /// Records a wait for an acknowledgement that was as long as a retransmission. A probe sees only the rest of one.
+    pub fn note_retransmission(&mut self, now: Instant, peer: NodeId, wait: Range<Instant>) {
+        let (age, now) = (now.since(wait.start), self.clock.at(now));
+        // A slow uplink or a shortage of CPU time causes such waits too.
+        let is_explained = self.is_uplink_slow || self.timers.longest(now) >= TIMER_LATE;
+        if !is_explained && !planted!("retransmissions_ignored") {
+            let took = wait.end.since(wait.start);
+            self.links.note_retransmission(now - age, peer, took);
+        }
     }
 
     /// Records how late a periodic timer has fired.
@@ -273,7 +289,8 @@ impl Detector {
     /// Records the response to a probe, or its failure.
     pub fn probe_ended(&mut self, now: Instant, peer: NodeId, report: Option<PeerReport>) {
         let now = self.clock.at(now);
-        let load = if self.is_uplink_full && !planted!("bursts_count_as_loss") {
+        let is_full = self.uplink_filled == Some(self.transfer_noted);
+        let load = if is_full && !planted!("bursts_count_as_loss") {
             Load::Full
         } else if now < self.loaded_until || report.is_some_and(|it| it.is_loaded) {
             Load::Bulk
@@ -309,7 +326,10 @@ impl Detector {
         // A node that has just started takes any round trip for its distance, but must not seem faster than its peers.
         let distance = self.links.shortest_round_trip(now) / (OUTLIER_RATIO - 1);
         report.response = self.links.longest_own_delay(now).max(timers).max(distance);
-        report.delays_links = timers >= RESPONSE_LATE || self.links.are_mostly_late(now);
+        let has_queued = self.uplink_filled.is_some_and(|at| now.since(at) < WINDOW);
+        report.delays_links = timers >= RESPONSE_LATE
+            || self.links.are_mostly_late(now)
+            || has_queued && !planted!("full_uplink_blames_peers");
         report.is_busy = self.is_busy(now);
         report.is_loaded = now < self.loaded_until;
         // Its delay may have ended only because its leaders have left. They would then go in a circle.

@@ -73,7 +73,7 @@ pub struct PeerReport {
     /// The longest recent delay of its executor, and of the links that no peer is to blame for. At least a third of its
     /// shortest round trip.
     pub response: Duration,
-    /// Its executor or most of its links were late, so a late link to it is its own fault.
+    /// Its executor or most of its links were late, or its slow uplink was full, so a late link to it is its own fault.
     pub delays_links: bool,
     /// It has work, so its peers should measure their links too.
     pub is_busy: bool,

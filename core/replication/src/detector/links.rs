@@ -41,7 +41,7 @@ struct Peer {
     latest: [Duration; 2],
     /// The round trips in excess of twice the usual one.
     delays: Gauge,
-    /// The same by the time of sending, at which one hiccup of all links counts once.
+    /// Those and the waits for retransmissions, by their start, at which one hiccup of all links counts once.
     delays_by_start: Gauge,
     report: Option<(Instant, PeerReport)>,
     /// The report is not the peer's own.
@@ -118,6 +118,12 @@ impl PeerLinks {
         }
     }
 
+    pub(super) fn note_retransmission(&mut self, began: Instant, node: NodeId, wait: Duration) {
+        if let Some(peer) = self.0.get_mut(&node) {
+            peer.delays_by_start.record(began, wait);
+        }
+    }
+
     pub(super) fn receive(&mut self, now: Instant, node: NodeId, report: PeerReport) {
         let peer = self.0.entry(node).or_default();
         (peer.report, peer.is_assumed) = (Some((now, report)), false);
@@ -153,8 +159,9 @@ impl PeerLinks {
     }
 
     pub(super) fn are_mostly_late(&self, now: Instant) -> bool {
+        let longest = |it: &Peer| it.delays.longest(now).max(it.delays_by_start.longest(now));
         let late = self.measured(now);
-        let late = late.filter(|(_, peer, _)| peer.delays.longest(now) >= RESPONSE_LATE);
+        let late = late.filter(|(_, peer, _)| longest(peer) >= RESPONSE_LATE);
         late.count() * 2 > self.measured(now).count()
     }
 

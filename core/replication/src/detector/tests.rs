@@ -298,6 +298,34 @@ fn the_delays_of_a_nodes_links_count_together_but_one_hiccup_counts_once() {
 }
 
 #[test]
+fn retransmissions_on_most_links_make_a_node_slow_unless_something_explains_them() {
+    let verdict = |peers: &[u64], each_tick: fn(&mut World)| {
+        let mut world = World::warm(0, DiskWork::Log);
+        for _ in 0..8 {
+            each_tick(&mut world);
+            world.run(millis(250));
+            for peer in peers {
+                let wait = world.now - millis(200)..world.now;
+                world.nodes[0].note_retransmission(world.now, NodeId(*peer), wait);
+            }
+        }
+        world.worst[0]
+    };
+    assert_eq!(verdict(&[1, 2], |_| ()), Slow, "both links lose packets");
+    assert_eq!(verdict(&[1], |_| ()), Healthy);
+    let is_short_of_cpu = |world: &mut World| world.timer_lateness[0] = TIMER_LATE;
+    assert_eq!(verdict(&[1, 2], is_short_of_cpu), Healthy);
+    let is_distant = |world: &mut World| world.nodes[0].note_transfer(world.now, 0, Some(1 << 20));
+    assert_eq!(verdict(&[1, 2], is_distant), Healthy);
+    let peers_queue = |world: &mut World| {
+        for peer in &mut world.nodes[1..] {
+            peer.note_transfer(world.now, 1 << 21, Some(1 << 20));
+        }
+    };
+    assert_eq!(verdict(&[1, 2], peers_queue), Healthy, "its peers queue");
+}
+
+#[test]
 fn a_starved_node_is_an_outlier_unless_all_are_starved() {
     let mut world = World::warm(0, DiskWork::Log);
     world.timer_lateness[2] = millis(300);

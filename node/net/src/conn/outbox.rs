@@ -4,6 +4,7 @@
 //! congestion window allows. Channels in which a commit waits get most turns. Knows no socket and reads no clock.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -116,6 +117,10 @@ impl Outbox {
 
     pub(super) fn is_losing_packets(&self, now: Instant) -> bool {
         self.window.is_losing_packets(now)
+    }
+
+    pub(super) fn take_retransmission(&mut self) -> Option<Range<Instant>> {
+        self.window.take_retransmission()
     }
 
     pub(super) fn round_trip(&self) -> Duration {

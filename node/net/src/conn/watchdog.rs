@@ -1,10 +1,13 @@
 //! Detects a peer that has gone silent, and a path that has stopped carrying frames.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_replication::route::STALL;
 use polyfs_schema::limits::{ROUND_TRIP_MAX, SILENCE_MAX};
+
+use polyfs_schema::time::Instant;
 
 use super::{CHECK_EVERY, Conn};
 use crate::runtime::Runtime;
@@ -23,6 +26,12 @@ impl Conn {
     pub(crate) fn is_losing_packets(&self) -> bool {
         let (now, out) = ((self.clock)(), self.out.lock());
         self.relay.is_none() && (out.as_ref()).is_some_and(|out| out.outbox.is_losing_packets(now))
+    }
+
+    /// The latest wait for a retransmission that has ended since the last call.
+    #[must_use]
+    pub fn take_retransmission(&self) -> Option<Range<Instant>> {
+        self.out.lock().as_mut()?.outbox.take_retransmission()
     }
 
     /// Sets the function that is called at each check while the connection is stalled or losing packets.

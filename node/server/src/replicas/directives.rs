@@ -14,7 +14,7 @@ use polyfs_master::controller::Directive;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
-use polyfs_schema::condition::{Fitness, Resource};
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::{BULK_BYTES_MIN, FIRST_REGIONS_PER_KIND, RAFT_HEARTBEAT};
 use polyfs_schema::node::Peers;
@@ -69,16 +69,10 @@ const fn is_growth(directive: &Directive) -> bool {
     )
 }
 
-/// Whether the node is slow because of its links. Late messages then show nothing about their senders.
-fn has_lossy_links<R: Runtime>(context: &Context<R>) -> bool {
-    let condition = context.detector().with(|it, _| it.condition());
-    condition.fitness == Fitness::Slow && condition.resource == Resource::Network
-}
-
 /// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
 /// failure a second or two later than the leader, just when the failed node seems to lead too few groups.
 async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<R>, to: ReplicaId) {
-    if !has_lossy_links(context) && leader.misses(to).await && !planted!("dead_heir") {
+    if leader.misses(to).await && !planted!("dead_heir") {
         tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
         return;
     }
@@ -141,13 +135,9 @@ impl<R: Runtime> Directives<R> {
 
     /// Starts directives unless they may be stale. A node that was paused finds old directives in its socket, and not
     /// all are still harmless. The master repeats those that are needed.
-    pub(crate) fn receive(self: &Arc<Self>, mut directives: Vec<Directive>) {
+    pub(crate) fn receive(self: &Arc<Self>, directives: Vec<Directive>) {
         let now = self.context.runtime().now().mono;
         if self.master_client.contact().is_recent(now) {
-            self.start(directives);
-        } else if has_lossy_links(&self.context) {
-            // Its leaders must leave in any case.
-            directives.retain(|it| matches!(it, Directive::TransferLeader { .. }));
             self.start(directives);
         } else {
             tracing::info!(?directives, "ignoring a possibly stale directive");

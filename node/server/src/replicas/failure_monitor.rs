@@ -111,6 +111,9 @@ impl<R: Runtime> FailureMonitor<R> {
         }
         let due = detector.with(|it, now| it.begin_probes(now, &nodes));
         for (node, conn) in nodes.into_iter().zip(conns) {
+            if let Some(wait) = conn.take_retransmission() {
+                detector.with(|it, now| it.note_retransmission(now, node, wait));
+            }
             if due.contains(&node) {
                 self.probe(node, &conn);
             }
