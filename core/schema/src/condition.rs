@@ -58,6 +58,15 @@ impl Condition {
             delay,
         }
     }
+
+    /// Whether the node is slow because most of its links are.
+    #[must_use]
+    pub const fn has_lossy_links(&self) -> bool {
+        matches!(
+            (self.fitness, self.resource),
+            (Fitness::Slow, Resource::Network)
+        )
+    }
 }
 
 /// The figures by which a node's peers judge themselves. They are maxima, so that doubt favours the one who judges.

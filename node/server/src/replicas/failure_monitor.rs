@@ -39,6 +39,8 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     transferred: u64,
     /// While it is stalled: when it next decides which groups to fall silent in.
     silence_due: Option<Instant>,
+    /// When a node with lossy links next transfers its leaderships.
+    transfers_due: Instant,
 }
 
 impl<R: Runtime> FailureMonitor<R> {
@@ -54,6 +56,7 @@ impl<R: Runtime> FailureMonitor<R> {
             peers: Default::default(),
             transferred: 0,
             silence_due: None,
+            transfers_due: Instant::default(),
         }
     }
 
@@ -71,6 +74,9 @@ impl<R: Runtime> FailureMonitor<R> {
             if condition.fitness != last {
                 log_change(last, condition);
                 self.master_client.contact().hurry();
+            }
+            if condition.has_lossy_links() {
+                self.give_up_leaders();
             }
             last = condition.fitness;
             self.yield_if(last == Fitness::Stalled && !planted!("heartbeats_without_disk"));
@@ -133,6 +139,26 @@ impl<R: Runtime> FailureMonitor<R> {
         conn.ask(call, vec![], Box::new(answer));
     }
 
+    /// The master's directives would have to cross the same links.
+    fn give_up_leaders(&mut self) {
+        let now = self.context.runtime().now().mono;
+        if now >= self.transfers_due {
+            self.transfers_due = now + PEERS_LIFE.max(self.groups.scan_interval());
+            self.transfer_to(|detector, now, node| {
+                (detector.peer(now, node)).is_some_and(|it| it.fitness == Fitness::Healthy)
+            });
+        }
+    }
+
+    /// Transfers its leaderships to the accepted nodes, without waiting for the master.
+    fn transfer_to(&self, accepts: fn(&mut Detector, Instant, NodeId) -> bool) {
+        let (context, groups) = (Arc::clone(&self.context), Arc::clone(&self.groups));
+        self.context.spawn(async move {
+            let is_better = |node| context.detector().with(|it, now| accepts(it, now, node));
+            shutdown::transfer_leaderships_to(&context, &groups, &is_better).await;
+        });
+    }
+
     /// A transfer is quick, but may fail and leaves out most quiescent groups. Silence makes the others elect a leader (P2).
     fn yield_if(&mut self, is_stalled: bool) {
         let now = self.context.runtime().now().mono;
@@ -144,12 +170,7 @@ impl<R: Runtime> FailureMonitor<R> {
             }
             (true, None) => {
                 self.silence_due = Some(now + TRANSFER_TIME);
-                let (context, groups) = (Arc::clone(&self.context), Arc::clone(&self.groups));
-                self.context.spawn(async move {
-                    let is_better =
-                        |node| context.detector().with(|it, now| it.yields_to(now, node));
-                    shutdown::transfer_leaderships_to(&context, &groups, &is_better).await;
-                });
+                self.transfer_to(Detector::yields_to);
             }
             (true, Some(due)) if now >= due => {
                 self.silence_due = Some(now + PEERS_LIFE.max(self.groups.scan_interval()));

@@ -67,10 +67,14 @@ async fn transfer_leadership<R: Runtime>(
     let (own, answering) = (replica.id(), replica.answering());
     let others = leader_report(replica)?.members.into_iter();
     let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
-    let targets = others.filter(|member| answering.contains(&member.replica.0));
-    let ranked = targets.filter_map(|member| {
+    let ranked = others.filter_map(|member| {
         let node = context.links().node_of(replica.group(), member.replica)?;
-        Some((Reverse(fitness(node)?), member.matched, member.replica))
+        // Lossy links delay all responses, so an earlier one to a probe suffices.
+        let is_responsive = answering.contains(&member.replica.0)
+            || (context.detector())
+                .with(|it, now| it.condition().has_lossy_links() && it.peer(now, node).is_some());
+        let fitness = fitness(node).filter(|_| is_responsive)?;
+        Some((Reverse(fitness), member.matched, member.replica))
     });
     let (.., target) = ranked.max()?;
     let (raft, mut metrics) = (replica.raft(), replica.metrics());
