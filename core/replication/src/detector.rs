@@ -131,6 +131,7 @@ pub struct Detector {
     /// How long the one before it took.
     earlier_sync: Duration,
     timers: Gauge,
+    exact_timers: Gauge,
     links: PeerLinks,
     busy_until: Instant,
     /// Until when its own bulk data may queue on its links.
@@ -163,6 +164,7 @@ impl Detector {
             last_sync: (now, Duration::ZERO),
             earlier_sync: Duration::ZERO,
             timers: Gauge::default(),
+            exact_timers: Gauge::default(),
             links: PeerLinks::default(),
             busy_until: now,
             loaded_until: now,
@@ -236,6 +238,11 @@ impl Detector {
             let took = wait.end.since(wait.start);
             self.links.note_retransmission(now - age, peer, took);
         }
+    }
+
+    /// Records how late a short, exact timer has fired. The alignment of periodic ones can hide a CPU quota.
+    pub fn exact_timer_fired(&mut self, now: Instant, lateness: Duration) {
+        self.exact_timers.record(self.clock.at(now), lateness);
     }
 
     /// Records how late a periodic timer has fired.
@@ -325,7 +332,12 @@ impl Detector {
         report.disk = self.disk.longest(now).max(report.disk_now);
         // A node that has just started takes any round trip for its distance, but must not seem faster than its peers.
         let distance = self.links.shortest_round_trip(now) / (OUTLIER_RATIO - 1);
-        report.response = self.links.longest_own_delay(now).max(timers).max(distance);
+        let executor = timers.max(self.exact_timers.longest(now));
+        report.response = self
+            .links
+            .longest_own_delay(now)
+            .max(executor)
+            .max(distance);
         let has_queued = self.uplink_filled.is_some_and(|at| now.since(at) < WINDOW);
         report.delays_links = timers >= RESPONSE_LATE
             || self.links.are_mostly_late(now)

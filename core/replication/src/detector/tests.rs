@@ -315,6 +315,12 @@ fn retransmissions_on_most_links_make_a_node_slow_unless_something_explains_them
     assert_eq!(verdict(&[1], |_| ()), Healthy);
     let is_short_of_cpu = |world: &mut World| world.timer_lateness[0] = TIMER_LATE;
     assert_eq!(verdict(&[1, 2], is_short_of_cpu), Healthy);
+    let all_are_throttled = |world: &mut World| {
+        for node in &mut world.nodes {
+            node.exact_timer_fired(world.now, millis(90));
+        }
+    };
+    assert_eq!(verdict(&[1, 2], all_are_throttled), Healthy);
     let is_distant = |world: &mut World| world.nodes[0].note_transfer(world.now, 0, Some(1 << 20));
     assert_eq!(verdict(&[1, 2], is_distant), Healthy);
     let peers_queue = |world: &mut World| {

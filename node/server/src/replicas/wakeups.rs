@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
+use polyfs_replication::detector::Detector;
 use polyfs_replication::pacer::{Need, Progress};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_HEARTBEAT};
 
@@ -21,22 +22,25 @@ const PROBE: Duration = Duration::from_millis(10);
 /// How much later than requested an aligned timer may be due.
 const ALIGNMENT: Duration = Duration::from_millis(64);
 
-/// Measures the executor's delay until the node stops; exactly while many replicas are awake or any waits.
+/// Measures the executor's delay until the node stops; exactly while it has work.
 pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
     let (runtime, lull) = (context.runtime(), &context.replica_context().lull);
     while !context.is_stopped() {
         let latest = runtime.now().mono + RAFT_HEARTBEAT + ALIGNMENT;
         runtime.rest(RAFT_HEARTBEAT).await;
         let woke = runtime.now().mono;
-        if lull.can_shed_load() || !lull.wakeups().is_empty() {
+        let is_loaded = lull.can_shed_load() || !lull.wakeups().is_empty();
+        if is_loaded || context.detector().with(Detector::is_active) {
             runtime.sleep(PROBE).await;
         }
-        let delay = runtime.now().mono.since(woke + PROBE);
+        let exact = runtime.now().mono.since(woke + PROBE);
+        let delay = if is_loaded { exact } else { Duration::ZERO };
         lull.record_delay(delay);
         let lateness = delay.max(woke.since(latest));
-        context
-            .detector()
-            .with(|it, now| it.timer_fired(now, lateness));
+        context.detector().with(|it, now| {
+            it.timer_fired(now, lateness);
+            it.exact_timer_fired(now, exact);
+        });
     }
 }
 
