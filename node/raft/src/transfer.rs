@@ -1,10 +1,11 @@
 //! Handles the request with which a leader transfers its leadership.
 
+use openraft::Raft;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{RaftReply, Refused, TransferRefusal};
 
-use super::consensus::Raft;
+use super::state::GroupState;
 use super::types::TypeConfig;
 
 /// How often the target waits an election timeout for the leader's last entries.
@@ -13,7 +14,7 @@ const WAITS_MAX: u32 = 5;
 /// The target campaigns as soon as it has the whole log. On a slow or lossy link that may take longer than openraft waits.
 /// The leader serves nothing meanwhile, and an election would begin only a timeout after its last append.
 pub(super) async fn handle<R: Runtime>(
-    raft: &Raft<R>,
+    raft: &Raft<TypeConfig<R>, GroupState<R>>,
     request: TransferLeaderRequest<TypeConfig<R>>,
 ) -> Result<RaftReply, Refused> {
     let mut waits = 1;
