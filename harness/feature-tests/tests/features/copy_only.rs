@@ -27,10 +27,11 @@ pub(super) async fn convert(workload: &mut Workload) {
         return;
     }
     cluster.settle().await;
-    let node = cluster.node_id(MACHINE);
     restart(&cluster, true);
+    // A machine whose disk was rolled back earlier returns with an empty one, as a new node.
+    let node = || Some(cluster.bed.nodes().get(&MACHINE)?.identity().node);
     let deadline = cluster.world().now().as_secs() + CONVERGENCE_SECONDS;
-    while let Some(what) = misplacement(&cluster.master_state().await, node) {
+    while let Some(what) = misplacement(&cluster.master_state().await, node()) {
         if cluster.world().now().as_secs() > deadline {
             cluster.journal.violation(what);
             break;
@@ -72,10 +73,10 @@ async fn edit(workload: &mut Workload) {
 }
 
 /// A copy-only node has no vote, and no data but that of the volumes with a copy on every node.
-fn misplacement(state: &MasterState, node: NodeId) -> Option<String> {
-    if !state.is_copy_only(node) {
+fn misplacement(state: &MasterState, node: Option<NodeId>) -> Option<String> {
+    let Some(node) = node.filter(|it| state.is_copy_only(*it)) else {
         return Some("the node is not copy-only".into());
-    }
+    };
     let is_everywhere =
         |id| (state.catalog.policy(id)).is_some_and(|it| it.replicas == Replicas::All);
     let is_wanted = |id: &GroupId| match state.groups[id].region {
