@@ -146,6 +146,9 @@ impl Level {
     pub const COMMIT_SOURCES: Self = Self(10);
     /// Change records name their session, and mounts can follow them to raise events.
     pub const NOTIFICATIONS: Self = Self(10);
+
+    /// The task of a service claims its slot, which fences the task that it replaces.
+    pub const TASK_CLAIMS: Self = Self(11);
 }
 
 impl fmt::Display for Level {
@@ -167,7 +170,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::DECLARED_OPTIONS,
+        newest: Level::TASK_CLAIMS,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.

@@ -23,7 +23,7 @@ use super::{Context, Measurement, Requires, TestCase};
 const NODES: usize = 3;
 const PARTS: [&str; 2] = ["settled", "more"];
 /// The feature level that every upgrade must reach.
-const NEW_LEVEL: u16 = 10;
+const NEW_LEVEL: u16 = 11;
 const BULK_BYTES: u64 = 24 << 20;
 
 /// Run by `cargo xtask nightly upgrade`, which supplies the old binary.
