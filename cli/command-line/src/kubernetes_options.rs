@@ -63,7 +63,7 @@ pub struct Agent {
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
     #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
     pub http: Option<String>,
-    /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
+    /// Fail a system call on a volume with EIO after this long without progress [default: never].
     #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
     pub timeout: Option<String>,
     /// Cache up to this much file data on this node's disk, for all volumes together [default: no cache].

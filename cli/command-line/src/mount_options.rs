@@ -64,7 +64,7 @@ pub fn cache_size(text: &str) -> Result<u64, String> {
 struct TimeoutFlag {
     /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
     /// writes are kept either way. The volume's timeout replaces the default.
-    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
+    #[arg(long, value_name = "DURATION|never", default_value = "never", value_parser = parse)]
     timeout: Timeout,
 }
 

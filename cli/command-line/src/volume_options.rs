@@ -223,8 +223,8 @@ pub struct Modes {
     /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     exclusive: Option<bool>,
-    /// Fail system calls with EIO after this long without progress: such as 5min, `never`, or `default` for 30s. A mount's
-    /// own --timeout overrides it.
+    /// Fail system calls with EIO after this long without progress: such as 5min, `never`, or `default`, which is never.
+    /// A mount's own --timeout overrides it.
     #[arg(long, value_name = "DURATION|never", allow_hyphen_values = true, value_parser = timeout)]
     timeout: Option<MountTimeout>,
     /// Make every mount raise inotify events for the changes of the others. `--notify=false` ends that.

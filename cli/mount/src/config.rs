@@ -66,7 +66,7 @@ impl ClientSettings {
     /// The value of `timeout` with which a mount follows its volume's.
     pub const VOLUME_TIMEOUT: Option<Duration> = Some(Duration::ZERO);
 
-    /// The timeout for a process that does not know the volume's.
+    /// How long calls wait for a worker. The keeper does not know the volume's timeout, and ends no wait at an exit.
     pub(crate) const fn timeout_or_default(self) -> Option<Duration> {
         match self.timeout {
             Self::VOLUME_TIMEOUT => Some(CALL_DEADLINE),
@@ -76,6 +76,10 @@ impl ClientSettings {
 
     pub(crate) fn apply(self, client: &ClientHandle) {
         match self.timeout {
+            // It is used while nodes are lost, and must not wait for their return.
+            Self::VOLUME_TIMEOUT if crate::stale::is_enabled() => {
+                client.set_timeout(Some(CALL_DEADLINE));
+            }
             Self::VOLUME_TIMEOUT => client.follow_volume_timeout(),
             own => client.set_timeout(own),
         }

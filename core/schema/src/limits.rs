@@ -38,7 +38,7 @@ pub const BOOTSTRAP_ROUNDS: u32 = 3;
 pub const CLIENT_RETRY: Duration = Duration::from_millis(500);
 /// The timeout of one request between machines.
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(1);
-/// By default, a system call on a mount fails with EIO after this long without progress.
+/// How long commands, a shutdown and other work that must not wait out an outage go on without progress.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(30);
 /// A lease allows caching for this long after the renewal that confirmed it was sent.
 pub const LEASE_TERM: Duration = Duration::from_secs(2);
@@ -99,10 +99,10 @@ pub const LOCKS_CONTENDED: Duration = Duration::from_secs(10);
 pub const LOCKS_AWAITED: Duration = Duration::from_millis(400);
 /// No signal interrupts a call that has waited less than this, unless it waits for a lock's holder.
 pub const INTERRUPT_AFTER: Duration = Duration::from_secs(1);
-/// How long an outage lasts before a handled request to terminate ends a call; longer than a usual failover.
+/// How long an outage lasts before a handled request to terminate ends a read; longer than a usual failover.
 pub const INTERRUPT_OUTAGE_TERMINATE: Duration = Duration::from_secs(3);
-/// Unused: other handled signals, such as timers, end only lock waits.
-pub const INTERRUPT_OUTAGE_HANDLED: Duration = Duration::from_secs(5);
+/// How long an outage lasts before an exiting process stops waiting for the writes of the files that it left open.
+pub const INTERRUPT_OUTAGE_EXIT: Duration = Duration::from_secs(10);
 
 /// The size of a chunk, the unit into which file content is divided.
 pub const CHUNK_BYTES: u64 = 1 << 20;

@@ -221,8 +221,10 @@ fn a_mount_follows_its_volumes_timeout_until_it_has_its_own() {
     assert_eq!(client.timeout(), Some(CALL_DEADLINE), "it is not a mount");
     client.follow_volume_timeout();
     assert_eq!(client.timeout(), None);
+    client.set_volume_settings(of(MountTimeout::after(SECOND * 7).unwrap()));
+    assert_eq!(client.timeout(), Some(SECOND * 7));
     client.set_volume_settings(of(MountTimeout::DEFAULT));
-    assert_eq!(client.timeout(), Some(CALL_DEADLINE));
+    assert_eq!(client.timeout(), None);
     client.set_timeout(Some(SECOND));
     client.set_volume_settings(of(MountTimeout::NEVER));
     assert_eq!(client.timeout(), Some(SECOND));

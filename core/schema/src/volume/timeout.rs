@@ -5,7 +5,6 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 
 use super::VolumeSettings;
-use crate::limits::CALL_DEADLINE;
 
 /// The bits of [`VolumeSettings`] below this one are switches.
 const FIRST_BIT: u32 = 32;
@@ -15,7 +14,7 @@ const FIRST_BIT: u32 = 32;
 pub struct MountTimeout(Option<NonZeroU32>);
 
 impl MountTimeout {
-    /// None was chosen, so [`CALL_DEADLINE`] applies.
+    /// None was chosen, so calls wait forever.
     pub const DEFAULT: Self = Self(None);
     /// Calls wait forever.
     pub const NEVER: Self = Self(Some(NonZeroU32::MAX));
@@ -31,8 +30,7 @@ impl MountTimeout {
     #[must_use]
     pub const fn limit(self) -> Option<Duration> {
         match self.0 {
-            None => Some(CALL_DEADLINE),
-            Some(NonZeroU32::MAX) => None,
+            None | Some(NonZeroU32::MAX) => None,
             Some(seconds) => Some(Duration::from_secs(seconds.get() as u64)),
         }
     }
@@ -75,7 +73,7 @@ mod tests {
     fn a_timeout_is_stored_beside_the_switches() {
         let two_seconds = MountTimeout::after(Duration::from_millis(1001)).unwrap();
         for (timeout, bits, limit, text) in [
-            (MountTimeout::DEFAULT, 2, Some(30), "default"),
+            (MountTimeout::DEFAULT, 2, None, "default"),
             (two_seconds, 0x2_0000_0002, Some(2), "2s"),
             (MountTimeout::NEVER, 0xffff_ffff_0000_0002, None, "never"),
         ] {
