@@ -174,6 +174,11 @@ pub enum IoCause {
     /// The error was inherited from a crashed or upgraded worker.
     #[error("the mount's previous worker lost writes, locks or this descriptor; reopen the file")]
     PreviousWorker,
+    /// The caller, or the program that opened its descriptor, was replaced (P22).
+    #[error(
+        "the program is fenced, because it was replaced on another mount; restart it once its successor has stopped"
+    )]
+    Fenced,
     /// A protocol violation.
     #[error("a region's response does not match the request")]
     UnexpectedResponse,
@@ -196,6 +201,7 @@ impl IoCause {
             Self::Contention => "contention",
             Self::Unmounting => "unmounting",
             Self::PreviousWorker => "previous-worker",
+            Self::Fenced => "fenced",
             Self::UnexpectedResponse => "unexpected-response",
         }
     }

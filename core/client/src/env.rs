@@ -48,6 +48,8 @@ pub(super) struct Env {
     pub(super) follows_volume_timeout: bool,
     /// See [`Client::force_deferred_metadata`](crate::Client::force_deferred_metadata).
     pub(super) forces_deferral: bool,
+    /// Requests wait until the mount knows which of its programs were replaced during an absence (P22).
+    pub(super) awaits_takeover_check: bool,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
@@ -73,6 +75,7 @@ impl Env {
             volume_settings: VolumeSettings::default(),
             follows_volume_timeout: false,
             forces_deferral: false,
+            awaits_takeover_check: false,
             era: MountEra::default(),
             rng: Rng::new(seed),
             out: VecDeque::new(),

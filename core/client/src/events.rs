@@ -3,7 +3,7 @@
 use polyfs_schema::request::RecallKind;
 use polyfs_schema::vfs::Call;
 
-use super::calls::{completion, dispatch, locking, runner, signals};
+use super::calls::{completion, dispatch, locking, runner, sharing, signals};
 use super::content::{disk_results, leaders, lease, queue, recall, renewal, view_leases};
 use super::deferred::driver;
 use super::ops::machine::OpEvent;
@@ -11,6 +11,7 @@ use super::parts::Parts;
 use super::requests::receive::RequestEvent;
 use super::requests::{receive, send, transfers};
 use super::session::SessionEvent;
+use super::takeover::{check, tracking};
 use super::timers::Wake;
 use super::{era_notices, session_loss, unmount};
 use crate::port::Input;
@@ -18,6 +19,10 @@ use crate::port::Input;
 /// Handles one input, then the timers that are due.
 pub(super) fn handle(parts: &mut Parts, input: Input) {
     let now = parts.env.now.mono;
+    check::notice_absence(parts);
+    if let Input::Recall { recall, .. } = &input {
+        sharing::on_recall(parts, recall);
+    }
     match input {
         Input::Call { id, call } => {
             // Monitoring calls statfs(2) on idle mounts.
@@ -25,7 +30,9 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
                 leaders::note_call(&mut parts.files, &mut parts.env);
             }
             parts.env.deadlines.start(now, id, &call);
-            dispatch::start(parts, id, call);
+            if tracking::admit(parts, id, &call) {
+                dispatch::start(parts, id, call);
+            }
         }
         Input::Cancel { id } => runner::cancel(parts, id),
         Input::Answer {
@@ -83,9 +90,11 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         on_timer(parts, wake);
     }
     dispatch::drive_deferral(parts);
+    tracking::tidy(parts);
     completion::send_ready(parts);
     runner::drive_barriers(parts);
     signals::clean_up_abandoned(parts);
+    check::drive(parts);
     unmount::drive(parts);
     completion::send_ready(parts);
     leaders::watch_requests(&mut parts.content_context());

@@ -5,13 +5,14 @@
 //!
 //! | layer | responsibility |
 //! |---|---|
-//! | `handover`, `events`, `unmount`, `session_loss`, `era_notices` | inputs, timers, and sequences that involve every part |
+//! | `handover`, `events`, `unmount`, `session_loss`, `takeover`, `era_notices` | inputs, timers, and sequences that involve every part |
 //! | `calls` | a call from its arrival to its reply |
 //! | `deferred` | changes that are answered under directory leases and committed later |
 //! | `content` | open files, leases, reads and write-back |
 //! | `tasks`, `ops`, `interrupts` | the state of running calls |
 //! | `requests` | slots, flow control, retries and timeouts |
 //! | `metadata`, `locks` | cached names and attributes; held and delegated locks |
+//! | `programs` | what each caller has written and locked |
 //! | `session`, `routing` | the session with the master; the region map |
 //! | `env`, `era` | time, randomness, settings and output; the era that requests carry |
 #![no_std]
@@ -44,6 +45,7 @@ mod notices;
 mod ops;
 mod parts;
 pub mod port;
+pub mod programs;
 mod requests;
 mod rng;
 mod routing;
@@ -51,6 +53,7 @@ mod session;
 mod session_loss;
 pub mod snapshot_numbers;
 pub mod stale;
+mod takeover;
 mod tasks;
 mod timers;
 mod unmount;
@@ -58,6 +61,7 @@ mod unmount;
 #[cfg(test)]
 mod tests;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -87,6 +91,8 @@ use self::metadata::kernel_attrs::LATE;
 pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
+use self::programs::{Fact, FenceCause, Host, Program, ProgramId};
+pub use self::takeover::tracking::needs_program;
 use crate::disk_cache::{CacheRequest, LookupId};
 pub use polyfs_schema::disk_cache;
 
@@ -301,6 +307,33 @@ impl Client {
         }
     }
 
+    /// Names the program behind the [`Input::Call`] with this ID, which must follow. See [`needs_program`].
+    pub fn set_program(&mut self, id: CallId, program: Arc<Program>) {
+        self.parts.programs.next = Some((id, program));
+    }
+
+    /// Connects the client to its machine, with the facts that its predecessors have stored there. No call may precede this.
+    pub fn set_host(&mut self, now: Now, host: Arc<dyn Host>, facts: Vec<(Fact, u64)>) {
+        self.advance(now);
+        takeover::restore(&mut self.parts, host, facts);
+    }
+
+    /// Fences a program and its descendants (P22). The driver follows it with `Input::Tick`.
+    pub fn fence(&mut self, id: ProgramId, cause: FenceCause) {
+        takeover::fence(&mut self.parts, id, cause);
+    }
+
+    /// Lifts a fence of [`ProgramId::of_container`] for the container's later runs.
+    pub fn unfence(&mut self, id: ProgramId) {
+        takeover::unfence(&mut self.parts, id);
+    }
+
+    /// Whether all programs are fenced, because the replaced one was [invisible](ProgramId::INVISIBLE).
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.parts.programs.is_mount_fenced()
+    }
+
     /// Sets the clock. The time by which the next tick is overdue does not count towards any timeout.
     fn advance(&mut self, now: Now) {
         let due = self.poll_timeout().map_or(now.mono, |(at, _)| at);
@@ -335,7 +368,10 @@ impl Client {
         if let Some(ino) = self.parts.metadata.views.outdated() {
             return Some(Output::DropAttr { ino });
         }
-        let output = self.parts.env.out.pop_front()?;
+        let mut output = self.parts.env.out.pop_front()?;
+        if let Output::Reply { id, outcome } = &mut output {
+            takeover::tracking::on_reply(&mut self.parts, *id, outcome);
+        }
         if let Output::Reply {
             id: era::FLUSH_CALL,
             outcome,

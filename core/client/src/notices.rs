@@ -30,6 +30,9 @@ pub enum LossCause {
     /// Directory leases ended before the changes made under them were committed.
     #[error("the mount's session expired before its deferred changes were committed")]
     SessionExpired,
+    /// Saving them could damage the files of the program's successor.
+    #[error("the program that wrote them is fenced, because it was replaced on another mount")]
+    Fenced,
 }
 
 impl LossCause {

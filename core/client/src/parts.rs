@@ -9,6 +9,7 @@ use super::env::Env;
 use super::interrupts::Interrupts;
 use super::locks::table::LockTable;
 use super::metadata::cache::MetadataCache;
+use super::programs::state::Programs;
 use super::requests::context::RequestContext;
 use super::requests::table::Requests;
 use super::routing::RegionMap;
@@ -41,6 +42,7 @@ pub(super) struct Parts {
     pub(super) interrupts: Interrupts,
     pub(super) locks: LockTable,
     pub(super) metadata: MetadataCache,
+    pub(super) programs: Programs,
     pub(super) regions: RegionMap,
     pub(super) session: Session,
     pub(super) env: Env,
@@ -57,6 +59,7 @@ impl Parts {
             interrupts: Interrupts::default(),
             locks: LockTable::default(),
             metadata: MetadataCache::default(),
+            programs: Programs::default(),
             regions: RegionMap::default(),
             session: Session::new(env.rng.next()),
             env,

@@ -141,6 +141,11 @@ impl Session {
         self.live().is_some() && now < self.valid_until
     }
 
+    /// The session cannot expire before this.
+    pub(super) const fn valid_until(&self) -> Instant {
+        self.valid_until
+    }
+
     /// Whether this mount is the unfenced writer of an exclusive volume (P16); `None` until a renewal shows it.
     pub(super) fn is_sole_writer(&self, env: &Env) -> Option<bool> {
         if env.config.read_only || env.level < Level::EXCLUSIVE_VOLUMES || self.is_denied() {

@@ -15,22 +15,24 @@ use super::locks::reclaim::Reclaim;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
 use super::requests::waits;
+use super::takeover::{LockLosers, check};
 use crate::diagnosis::IoCause;
 use crate::port::Output;
 
 /// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
 /// `is_any_lost` also counts the locks that their owners have released since the session ended.
-fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: bool) {
+fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: bool) -> LockLosers {
     if planted!("lost_locks_untold") || parts.env.era.snapshot().is_some() {
-        return;
+        return LockLosers::default();
     }
+    let losers = LockLosers::take(parts, selects);
     let lost = parts.locks.mark_lost(selects);
     let is_any_lost = is_any_lost || !lost.is_empty();
     for id in parts.locks.lock_calls(|ino| lost.contains(&ino)) {
         runner::cancel(parts, id);
     }
     if is_any_lost {
-        runner::fail_barriers(parts);
+        runner::fail_barriers(parts, &|parts, call| losers.includes_call(parts, call));
     }
     for &ino in &lost {
         parts.env.out.push_back(Output::LocksLost { ino });
@@ -40,9 +42,11 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: boo
         parts.env.causes.set_for_file(ino, IoCause::LocksLost);
     }
     if is_any_lost {
-        outage::withhold_acknowledgements(&mut parts.content_context());
+        let guarded = losers.files(parts);
+        outage::withhold_acknowledgements(&mut parts.content_context(), &guarded);
         runner::run_deferred(parts);
     }
+    losers
 }
 
 /// How the mount can regain the locks of its session, which has ended.
@@ -68,6 +72,8 @@ pub(super) fn recover(parts: &mut Parts) {
         return;
     }
     let reclaim = plan_reclaim(parts);
+    // While the jobs still show which changes were in flight.
+    check::on_session_loss(parts);
     parts.session.reset(&mut parts.env);
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
@@ -91,7 +97,7 @@ pub(super) fn recover(parts: &mut Parts) {
         waits::record_failure(&mut parts.request_context(), id, IoCause::SessionExpired);
         completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
     }
-    lose_locks(parts, &|_| !reclaims, false);
+    lose_locks(parts, &|_| !reclaims, false).verify_later(parts);
     parts
         .metadata
         .views
@@ -125,7 +131,8 @@ pub(super) fn drive_reclaim(parts: &mut Parts) {
         is_entitled == Some(false) && (parts.session.is_denied() || !reclaim.is_started());
     if is_refused || reclaim.is_finished() {
         let is_lost = |ino| is_entitled != Some(true) || reclaim.is_lost(ino);
-        lose_locks(parts, &is_lost, reclaim.is_any_lost());
+        lose_locks(parts, &is_lost, reclaim.is_any_lost())
+            .fence(parts, &|ino| reclaim.is_taken(ino));
         return parts.requests.unpark();
     }
     parts.locks.reclaim = Some(reclaim);

@@ -9,6 +9,7 @@ use polyfs_client::SuspendError;
 use polyfs_client::diagnosis::{IoCause, Wait};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
+use polyfs_client::programs::Program;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::feed::{FeedQuery, FeedReply};
 use polyfs_schema::ids::SessionId;
@@ -36,11 +37,14 @@ pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
 
 /// The handle through which a mount calls its client. It is cheap to clone, and independent of the runtime's type.
 #[derive(Clone)]
-pub struct ClientHandle(pub(crate) Arc<dyn Calls>);
+pub struct ClientHandle(pub(crate) Arc<dyn Calls>, pub(crate) Option<Arc<Program>>);
+
+/// What is known of the process behind a call.
+pub(crate) type Origin = (CallContext, Option<Arc<Program>>);
 
 /// The driver, without its runtime's type.
 pub(crate) trait Calls: Send + Sync {
-    fn call(&self, context: CallContext, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId;
+    fn call(&self, origin: Origin, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId;
     fn feed(&self, input: Input);
     /// Changes the client under its lock, then carries out its output.
     fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
@@ -93,7 +97,7 @@ impl ClientHandle {
         id: &OnceLock<CallId>,
         done: Done,
     ) -> CallId {
-        self.0.call(context, call, id, done)
+        self.0.call((context, self.1.clone()), call, id, done)
     }
 
     /// See [`polyfs_client::Client::wait_of`].
@@ -359,7 +363,7 @@ impl ClientHandle {
         inner.writer.poll(&inner.client);
     }
 
-    /// Whether this mount has lost its exclusive volume, so that all calls fail for good.
+    /// Whether this mount has lost its exclusive volume, or was replaced as a whole (P22), so that all changes fail for good.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         writer::is_fenced(&self.0.inner().lock().client)

@@ -15,6 +15,7 @@ mod losses;
 pub mod meter;
 mod mount_settings;
 pub mod notify;
+mod programs;
 mod replica_links;
 mod sealed_reads;
 mod snapshot;
@@ -55,11 +56,11 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::Request;
 use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now};
-use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
+use polyfs_schema::vfs::{Call, Handle, Outcome};
 use polyfs_schema::writer::WriterRefusal;
 
 pub use self::error::OpenClientError;
-use self::handle::Calls;
+use self::handle::{Calls, Origin};
 pub use self::handle::{ClientHandle, Done, OnUnsaved, Suspended};
 use self::link_samples::link_samples;
 pub use self::losses::LOSS_LOG_TARGET;
@@ -224,7 +225,7 @@ fn start_on<R: Runtime>(
         session: AtomicU64::new(SessionId::CLUSTER.0),
         is_abandoned: AtomicBool::new(false),
     });
-    let handle = ClientHandle(Arc::new(Arc::clone(&driver)));
+    let handle = ClientHandle(Arc::new(Arc::clone(&driver)), None);
     let handles = Arc::downgrade(&handle.0);
     access
         .runtime()
@@ -636,14 +637,14 @@ impl Inner {
 }
 
 impl<R: Runtime> Calls for Arc<Driver<R>> {
-    fn call(&self, context: CallContext, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId {
+    fn call(&self, origin: Origin, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId {
         let mut name = CallId(0);
         self.drive(|inner| {
             inner.next_call += 1;
             name = CallId(inner.next_call);
             id.get_or_init(|| name);
             inner.waiting.insert(name, (done, inner.meter.begin(&call)));
-            inner.client.set_context(name, context);
+            programs::describe(&mut inner.client, name, origin);
             Input::Call { id: name, call }
         });
         name

@@ -42,5 +42,5 @@ impl WriterWatch {
 }
 
 pub(crate) fn is_fenced(client: &Client) -> bool {
-    client.writer_refusal() == Some(&WriterRefusal::Fenced)
+    client.writer_refusal() == Some(&WriterRefusal::Fenced) || client.is_fenced()
 }

@@ -6,7 +6,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaReply, RequestBody};
 
-use super::{batched, gather, locking, runner};
+use super::{batched, gather, locking, runner, sharing};
 use crate::content::{commit, grant, prefetch, queue, view_leases};
 use crate::deferred::driver;
 use crate::diagnosis::IoCause;
@@ -32,6 +32,8 @@ pub(crate) fn send_ready(parts: &mut Parts) {
             .has_expired(&parts.regions, &mut parts.env, id)
         {
             give_up(parts, id);
+        } else if parts.programs.is_call_fenced(parts.requests.call_of(id)) {
+            fail(parts, id);
         } else {
             send::transmit(&mut parts.request_context(), id);
         }
@@ -45,6 +47,11 @@ pub(crate) fn give_up(parts: &mut Parts, id: RequestId) {
     if let Some(wait) = waits::of_request(&parts.request_context(), id) {
         waits::record_failure(&mut parts.request_context(), id, IoCause::TimedOut(wait));
     }
+    fail(parts, id);
+}
+
+/// As [`give_up`], for another cause than a timeout.
+pub(crate) fn fail(parts: &mut Parts, id: RequestId) {
     if let Some(answer) = parts.requests.failure(id) {
         match batching::detach(&mut parts.request_context(), id) {
             Some(follower) => batched::fail(parts, &follower, &answer),
@@ -109,6 +116,7 @@ pub(crate) fn finish(
     parts.metadata.views.changed(&retired.affected, last);
     if let Answer::Meta(Ok(reply)) = &answer {
         parts.metadata.hints.learn_reply(reply);
+        sharing::on_response(parts, &retired.body, retired.submitted, reply);
         if let MetaReply::Inode { attr, .. } = reply
             && parts.session.live().is_some_and(|it| it.root == attr.ino)
         {
@@ -188,6 +196,11 @@ fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: 
             driver::on_response(layer, &mut cx, grant, retired.body, answer);
         }
         Owner::Reclaim(ino) => locking::on_reclaim_response(parts, ino, &answer),
+        Owner::Check(probe) => {
+            if let Some(check) = &mut parts.programs.check {
+                check.responses.push((probe, answer, route));
+            }
+        }
         Owner::Detached => {}
     }
     runner::run_deferred(parts);

@@ -202,7 +202,7 @@ pub(super) fn on_released(parts: &mut Parts, ino: Ino, owner: LockOwner, failed:
     }
 }
 
-pub(super) fn unlock_all(
+pub(crate) fn unlock_all(
     parts: &mut Parts,
     call: Option<(CallId, Outcome)>,
     ino: Ino,
@@ -222,7 +222,7 @@ pub(super) fn unlock_all(
 }
 
 /// Cancels a lock call that is queued behind a release or deferred changes. Returns whether it was queued.
-pub(super) fn cancel_waiting_lock(parts: &mut Parts, id: CallId) -> bool {
+pub(crate) fn cancel_waiting_lock(parts: &mut Parts, id: CallId) -> bool {
     let found = parts.locks.remove_queued(id) || parts.deferral.withdraw(id);
     if found {
         replies::send(&mut parts.content_context(), id, Err(FsError::Interrupted));

@@ -6,5 +6,6 @@ pub(super) mod dispatch;
 mod gather;
 pub(super) mod locking;
 pub(super) mod runner;
+pub(super) mod sharing;
 pub(super) mod signals;
 pub(super) mod waits;

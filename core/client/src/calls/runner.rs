@@ -108,7 +108,7 @@ pub(crate) fn cancel(parts: &mut Parts, call: CallId) {
 }
 
 /// Makes a lock call fail with `error` rather than wait for the lock's holder.
-pub(super) fn stop_lock_wait(parts: &mut Parts, call: CallId, error: FsError) {
+pub(crate) fn stop_lock_wait(parts: &mut Parts, call: CallId, error: FsError) {
     if let Some((id, task)) = parts.tasks.replying_to(call)
         && let Some(next) = task.op.stop_lock_wait(error)
     {
@@ -479,8 +479,15 @@ fn report_orphans(parts: &mut Parts) {
 }
 
 /// Locks were lost. A rename that they guarded must not go ahead later and replace the next holder's file.
-pub(crate) fn fail_barriers(parts: &mut Parts) {
-    for task in parts.files.take_barriers().into_keys() {
+pub(crate) fn fail_barriers(
+    parts: &mut Parts,
+    is_guarded: &dyn Fn(&Parts, Option<CallId>) -> bool,
+) {
+    for (task, barrier) in parts.files.take_barriers() {
+        if !is_guarded(parts, parts.tasks.call(task)) {
+            step_barrier(parts, task, barrier);
+            continue;
+        }
         record_cause(parts, task, IoCause::LocksLost);
         step(parts, task, OpEvent::Meta(Err(FsError::Io)), None);
     }

@@ -17,6 +17,7 @@ mod disk_lookups;
 pub(super) mod disk_results;
 mod dormancy;
 mod effects;
+pub(super) mod fenced_files;
 mod file;
 pub(super) mod follow_up;
 mod fsync_predictor;

@@ -3,6 +3,7 @@
 //! The mount keeps it and requests the lease again for as long as that takes. The new grant decides: if no other mount has
 //! changed the content, the data is written back under the new fence; otherwise it is discarded and reported.
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -52,21 +53,21 @@ pub(super) fn resolve_takeover(cx: &mut ContentContext<'_>, ino: Ino, changed_el
     }
 }
 
-/// Locks were lost, and any of them may have guarded any file. Dirty data stays, but its writers' next fsync fails: the
+/// Locks were lost that may have guarded these files. Dirty data stays, but its writers' next fsync fails: the
 /// lock's next holder may have read the file without it.
-pub(crate) fn withhold_acknowledgements(cx: &mut ContentContext<'_>) {
+pub(crate) fn withhold_acknowledgements(cx: &mut ContentContext<'_>, guarded: &SortedSet<Ino>) {
     for opened in cx.files.handles.values_mut() {
         if cx
             .files
             .by_ino
             .get(&opened.ino)
-            .is_some_and(|file| file.has_bytes())
+            .is_some_and(|file| file.has_bytes() && guarded.contains(&opened.ino))
         {
             opened.error.get_or_insert(FsError::Io);
             cx.env.causes.set_for_file(opened.ino, IoCause::LocksLost);
         }
     }
-    for ino in cx.files.used_files() {
+    for &ino in guarded {
         for waiter in core::mem::take(&mut cx.files.file(ino).back.syncs) {
             cx.env.causes.set(waiter.id, IoCause::LocksLost);
             replies::fail_sync(cx, ino, &waiter, FsError::Io);
@@ -113,7 +114,12 @@ pub(crate) fn lose_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError) 
 }
 
 /// As [`lose_dirty`], with the cause to report.
-fn discard_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError, cause: LossCause) {
+pub(super) fn discard_dirty(
+    cx: &mut ContentContext<'_>,
+    ino: Ino,
+    error: FsError,
+    cause: LossCause,
+) {
     let now = cx.env.now.mono;
     let file = cx.files.file(ino);
     let had_bytes = file.has_bytes();

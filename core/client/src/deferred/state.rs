@@ -125,6 +125,11 @@ impl Deferral {
         self.paused_until = now + SESSION_TERM;
     }
 
+    /// Whether any acknowledged change is uncommitted.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.queue.backlog() > 0
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.backlog() == 0 && self.leases.is_idle() && !self.calls.has_waiting()
     }

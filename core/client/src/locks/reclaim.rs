@@ -42,6 +42,8 @@ pub(crate) struct Reclaim {
     pending: SortedMap<Ino, File>,
     /// The files whose locks another mount has taken.
     lost: SortedSet<Ino>,
+    /// Those among them that are gone, so that only their deletion is certain.
+    deleted: SortedSet<Ino>,
 }
 
 impl Reclaim {
@@ -56,6 +58,7 @@ impl Reclaim {
         let mut reclaim = Self {
             previous: earlier.previous,
             lost: earlier.lost,
+            deleted: earlier.deleted,
             ..Self::default()
         };
         if reclaim.previous.len() == PREVIOUS_MAX {
@@ -107,6 +110,11 @@ impl Reclaim {
 
     pub(crate) fn is_lost(&self, ino: Ino) -> bool {
         self.lost.contains(&ino) && !planted!("reclaim_conflict_ignored")
+    }
+
+    /// Whether another mount has locked or changed the file, rather than only deleted it.
+    pub(crate) fn is_taken(&self, ino: Ino) -> bool {
+        self.is_checked() && self.is_lost(ino) && !self.deleted.contains(&ino)
     }
 
     /// The file's next request, unless one is in flight.
@@ -161,6 +169,12 @@ impl Reclaim {
             // Another mount may have taken the lock of a file that is gone, and deleted it.
             if !matches!(answer, Answer::Meta(Ok(_))) {
                 self.lost.insert(ino);
+            }
+            if matches!(
+                answer,
+                Answer::Meta(Err(FsError::NotFound | FsError::Stale))
+            ) {
+                self.deleted.insert(ino);
             }
         } else if self.lost.contains(&ino) {
             file.granted -= 1;

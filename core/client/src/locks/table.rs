@@ -8,7 +8,7 @@ use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::locks::{HeldLock, Locks};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::vfs::{Call, LockOwner, LockRange, Outcome};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, Outcome};
 
 use super::delegations::Delegations;
 use super::reclaim::Reclaim;
@@ -130,6 +130,14 @@ impl LockTable {
                 OwnerLocks::Lost => None,
             });
         owners.flatten()
+    }
+
+    /// The strongest lock that an owner holds on a file.
+    pub(crate) fn strongest(&self, ino: Ino, owner: LockOwner) -> Option<LockKind> {
+        let OwnerLocks::Has(locks) = self.owners.get(&(ino, owner))? else {
+            return None;
+        };
+        locks.iter().map(|held| held.range.kind).max()
     }
 
     /// The owners that hold locks.

@@ -1,7 +1,7 @@
 //! The last known path of each recently used inode, for messages about unsaved data.
 //!
-//! Paths come from this mount's own lookups and renames, so they are available while the cluster is not. No protocol
-//! decision depends on them.
+//! Paths come from this mount's own lookups and renames, so they are available while the cluster is not. Only the
+//! search for other mounts' changes beside a program's files depends on them (P22).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -42,6 +42,12 @@ impl Paths {
                 self.entries.insert(ino, Entry { dir, name, used });
             }
         }
+    }
+
+    pub(crate) fn dir_of(&self, ino: Ino) -> Option<Ino> {
+        // A handover records whole paths under the root.
+        let entry = self.entries.get(&ino).filter(|it| !it.name.contains(&b'/'));
+        entry.map(|it| it.dir)
     }
 
     /// The path relative to the mount point. An unknown leading part is given as `<inode N>`.

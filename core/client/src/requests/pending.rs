@@ -16,10 +16,12 @@ use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalRead;
 use super::window::BULK_BYTES_MIN;
+use crate::env::Env;
 use crate::ids::{RequestId, TaskId};
 use crate::locks::table::LockTable;
 use crate::metadata::views::ViewKey;
 use crate::port::{CallId, MessageId};
+use crate::programs::state::Probe;
 use crate::routing::Route;
 
 /// The initial retry backoff, which doubles up to `PAUSE_MAX`.
@@ -62,6 +64,8 @@ pub(crate) enum Owner {
     Deferred(u64),
     /// The reclaim of a file's locks.
     Reclaim(Ino),
+    /// The check after an absence.
+    Check(Probe),
     /// A report whose response is ignored.
     Detached,
 }
@@ -79,6 +83,7 @@ impl Owner {
             | Self::Prefetch(_)
             | Self::Deferred(_)
             | Self::Reclaim(_)
+            | Self::Check(_)
             | Self::Detached => None,
         }
     }
@@ -156,6 +161,13 @@ impl PendingRequest {
             && !planted!("request_overtakes_reclaim")
     }
 
+    /// After an absence, requests wait for the check: any of them may be a replaced program's (P22).
+    pub(super) const fn awaits_check(&self, env: &Env) -> bool {
+        env.awaits_takeover_check
+            && !matches!(self.owner, Owner::Reclaim(_) | Owner::Check(_))
+            && !matches!(self.body, RequestBody::LeaseDone(_))
+    }
+
     /// Whether it is a listing or prefetch that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
     pub(super) fn may_be_coming(
         &self,
@@ -209,6 +221,8 @@ pub(super) struct RetryState {
     pub(super) no_space_since: Option<Instant>,
     /// When a leader last asked for a retry.
     pub(super) busy: Option<Instant>,
+    /// When a leader first did so.
+    pub(super) first_busy: Option<Instant>,
     /// Flow control has not admitted it yet.
     pub(super) awaits_window: bool,
     /// It waits for news of this region's leader.

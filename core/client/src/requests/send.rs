@@ -120,7 +120,8 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     let live = cx
         .session
         .live()
-        .filter(|_| !cx.env.era.withholds(&pending.body) && !pending.awaits_reclaim(cx.locks));
+        .filter(|_| !cx.env.era.withholds(&pending.body) && !pending.awaits_reclaim(cx.locks))
+        .filter(|_| !pending.awaits_check(cx.env));
     let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
         cx.requests.parked.insert(id);
         return;
@@ -237,6 +238,7 @@ fn aside(
 ) -> Aside {
     if matches!(pending.owner, Owner::Task(..))
         && metadata.is_uncacheable_listing(regions, now, &pending.body)
+        || matches!(pending.owner, Owner::Check(_))
     {
         return Aside::default();
     }
@@ -309,7 +311,7 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
         {
             None
         }
-        (None, Owner::Deferred(_) | Owner::Reclaim(_)) => None,
+        (None, Owner::Deferred(_) | Owner::Reclaim(_) | Owner::Check(_)) => None,
         (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
         (None, _) => Some(now + CALL_DEADLINE),
     }

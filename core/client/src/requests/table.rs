@@ -138,6 +138,37 @@ impl Requests {
         self.matching(|it| matches!(it.owner, Owner::Reclaim(_)))
     }
 
+    /// The open requests of the check after an absence.
+    pub(crate) fn of_check(&self) -> Vec<RequestId> {
+        self.matching(|it| matches!(it.owner, Owner::Check(_)))
+    }
+
+    /// The open requests that a call owns or shares.
+    pub(crate) fn of_call(&self, call: CallId) -> Vec<RequestId> {
+        self.matching(|it| {
+            it.owner.call() == Some(call)
+                || it.follower.as_ref().is_some_and(|it| it.call() == call)
+        })
+    }
+
+    /// The call that owns a request.
+    pub(crate) fn call_of(&self, id: RequestId) -> Option<CallId> {
+        self.open.get(&id)?.owner.call()
+    }
+
+    /// Whether an open request may change the inode.
+    pub(crate) fn is_changing(&self, ino: Ino) -> bool {
+        self.open.values().any(|it| {
+            matches!(&it.body, RequestBody::MetaOp(op) if op.footprint().recalls().any(|of| of == ino))
+        })
+    }
+
+    /// Whether a request waits for the session or a check, apart from the check's own.
+    pub(crate) fn has_parked(&self) -> bool {
+        let mut parked = self.parked.iter().filter_map(|id| self.open.get(id));
+        parked.any(|it| !matches!(it.owner, Owner::Check(_)))
+    }
+
     /// The open requests that take or release a lock.
     pub(crate) fn lock_changes(&self) -> Vec<RequestId> {
         self.matching(|it| {
@@ -360,6 +391,7 @@ impl Requests {
                 | Owner::Prefetch(_)
                 | Owner::Deferred(_)
                 | Owner::Reclaim(_)
+                | Owner::Check(_)
                 | Owner::Detached => None,
             };
             if let Some(ino) = ino {
