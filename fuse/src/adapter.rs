@@ -103,7 +103,7 @@ impl Filesystem for Adapter {
             return;
         }
         self.cx.known.forgotten(ino);
-        self.cx.events.told.forget(ino);
+        self.cx.events.forget(ino, nlookup);
         self.cx
             .pages
             .handle(self.cx.numbers.ino(ino), Event::Forgotten);
@@ -111,12 +111,9 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        if let Some(kind) = script::dummy_kind(ino) {
-            return replays::getattr(self.cx.is_replay(request), ino, kind, reply);
-        }
-        if self.cx.is_replay(request) {
-            self.cx.events.script.note_getattr(ino);
-        }
+        let Some(reply) = replays::getattr(&self.cx, request, ino, reply) else {
+            return;
+        };
         if snapshots::contains(ino) {
             return snapshots::getattr(&self.cx, request.into(), ino, reply);
         }
@@ -197,12 +194,7 @@ impl Filesystem for Adapter {
             return reply.error(Errno::EROFS);
         }
         if self.cx.is_replay(request) {
-            return attributes::set_unchanged(
-                &self.cx,
-                request.into(),
-                self.cx.numbers.ino(ino),
-                reply,
-            );
+            return replays::setattr(&self.cx, request.into(), ino, reply);
         }
         let set = SetAttr {
             mode: mode.map(convert::permissions),

@@ -19,7 +19,7 @@ pub struct MountOptions {
     /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
     #[arg(long)]
     sync_on_close: bool,
-    /// Raise inotify events for the changes of other mounts, whatever the volume's option.
+    /// Raise inotify events for the changes of other mounts, even if the volume has --notify=false.
     #[arg(long)]
     notify: bool,
 }

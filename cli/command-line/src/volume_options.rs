@@ -227,7 +227,7 @@ pub struct Modes {
     /// A mount's own --timeout overrides it.
     #[arg(long, value_name = "DURATION|never", allow_hyphen_values = true, value_parser = timeout)]
     timeout: Option<MountTimeout>,
-    /// Make every mount raise inotify events for the changes of the others. `--notify=false` ends that.
+    /// Every mount raises inotify events for the changes of the others, unless this is `--notify=false`.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     notify: Option<bool>,
     /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
@@ -273,8 +273,9 @@ impl Modes {
             .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred));
         let exclusive = self.exclusive().map(|is_on| (Setting::Exclusive, is_on));
         let notify = self.notify.map(|is_on| (Setting::Notify, is_on));
+        let no_notify = self.notify.map(|is_on| (Setting::NoNotify, !is_on));
         let switches = snapshots.added_to(
-            [metadata, exclusive, notify]
+            [metadata, exclusive, notify, no_notify]
                 .into_iter()
                 .flatten()
                 .collect(),

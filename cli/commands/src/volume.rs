@@ -25,6 +25,7 @@ use polyfs_command_line::volume_options::{
     CloneVolume, Create, ErasureAfter, Modes, Rename, VolumeCommand, bare_name,
 };
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
@@ -48,6 +49,7 @@ use crate::transfer::{Failure, export, import, volume_copy};
 /// The options and figures of all volumes that are not in their records.
 pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
+    level: Level,
     erasure: BTreeMap<VolumeId, Duration>,
     policies: BTreeMap<VolumeId, Policy>,
     claims: BTreeMap<VolumeId, Claim>,
@@ -74,6 +76,7 @@ impl Settings {
         };
         Ok(Self {
             flags,
+            level: access.links().gate().level().unwrap_or(Level::FIRST),
             erasure,
             policies,
             claims,
@@ -115,9 +118,17 @@ impl Settings {
     }
 
     fn notifies(&self, id: VolumeId) -> bool {
-        self.flags
-            .get(&id)
-            .is_some_and(|it| it.has(Setting::Notify))
+        let flags = self.flags.get(&id).copied().unwrap_or_default();
+        flags.notifies(self.level)
+    }
+
+    /// Names the option only if it was chosen.
+    fn notify_text(&self, id: VolumeId) -> &'static str {
+        match self.flags.get(&id) {
+            Some(it) if it.has(Setting::Notify) => ", notify",
+            Some(it) if it.has(Setting::NoNotify) => ", notify: off",
+            _ => "",
+        }
     }
 
     /// `None` for the default.
@@ -488,11 +499,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
             } else {
                 ""
             };
-            let notify = if settings.notifies(volume.id) {
-                ", notify"
-            } else {
-                ""
-            };
+            let notify = settings.notify_text(volume.id);
             let timeout = settings
                 .timeout_text(volume.id)
                 .map(|limit| format!(", timeout: {limit}"))

@@ -73,6 +73,8 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
             }
             RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
             RecallKind::Writers => recall::on_writers_query(&mut parts.content_context(), recall),
+            // The driver passes it to the mount's follower.
+            RecallKind::News => {}
             RecallKind::LockFreed => locking::on_lock_freed(parts, recall.ino, recall.round),
             RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
                 recall::on_recall(&mut parts.content_context(), node, recall)

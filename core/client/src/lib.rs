@@ -262,6 +262,12 @@ impl Client {
             && leaders::needs_no_frames(&parts.files)
     }
 
+    /// Whether it refuses all changes.
+    #[must_use]
+    pub const fn is_read_only(&self) -> bool {
+        self.parts.env.config.read_only
+    }
+
     /// The nodes with a replica of a region, according to the client's map.
     #[must_use]
     pub fn replica_nodes(&self, group: GroupId) -> Vec<NodeId> {

@@ -72,7 +72,7 @@ pub(super) fn check(
         });
     }
     if let RequestBody::MetaQuery(MetaQuery::Feed(query)) = &request.body {
-        return Ok(match is_foreign(rights, query.volume) {
+        return Ok(match is_foreign(rights, query.volume.logged_volume()) {
             true => deny(request, FsError::NotPermitted),
             false => Verdict::Allow,
         });

@@ -115,7 +115,7 @@ pub enum FeedOp {
 /// A consumer's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedQuery {
-    /// The volume.
+    /// The volume, or its [mount log](VolumeId::mount_log).
     pub volume: VolumeId,
     /// The request goes to the metadata region that holds this place.
     pub place: Place,
@@ -176,6 +176,63 @@ pub enum FeedReply {
     },
     /// The writers that are known to have closed their file.
     Closed(Vec<Writer>),
+}
+
+/// No volume's ID has this bit.
+const MOUNT_LOG: u32 = 1 << 31;
+
+impl VolumeId {
+    /// The ID of the volume's second log, which its mounts follow. It needs no writing marks, and a query of it subscribes
+    /// its session to [`News`]. Level 11.
+    #[must_use]
+    pub const fn mount_log(self) -> Self {
+        Self(self.0 | MOUNT_LOG)
+    }
+
+    /// Whether it is a [`Self::mount_log`].
+    #[must_use]
+    pub const fn is_mount_log(self) -> bool {
+        self.0 & MOUNT_LOG != 0
+    }
+
+    /// The volume whose changes the log with this ID has.
+    #[must_use]
+    pub const fn logged_volume(self) -> Self {
+        Self(self.0 & !MOUNT_LOG)
+    }
+}
+
+/// Why a mount must repeat its queries of a mount log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum News {
+    /// A leader may have forgotten the mount.
+    Unknown,
+    /// The log has grown in the region that begins at this place.
+    Records(Place),
+    /// This file's writer may have closed it.
+    Closed(Ino),
+}
+
+impl News {
+    /// The inode and round of its recall.
+    #[must_use]
+    pub const fn to_recall(self) -> (Ino, u64) {
+        match self {
+            Self::Unknown => (Ino(0), 0),
+            Self::Records(place) => (Ino::new(place, 0), 1),
+            Self::Closed(ino) => (ino, 2),
+        }
+    }
+
+    /// The inverse of [`Self::to_recall`].
+    #[must_use]
+    pub const fn of_recall(ino: Ino, round: u64) -> Self {
+        match round {
+            1 => Self::Records(ino.place()),
+            2 => Self::Closed(ino),
+            _ => Self::Unknown,
+        }
+    }
 }
 
 /// Questions in one [`FeedQueryKind::Closed`].

@@ -48,6 +48,24 @@ pub struct Aside {
     pub inos: Vec<Ino>,
 }
 
+impl Aside {
+    /// Marks a query as passive: it gets the committed state, and causes no grant and no recall. A leader below level 11
+    /// only omits the views.
+    #[must_use]
+    pub fn passive() -> Self {
+        Self {
+            generation: 0,
+            inos: alloc::vec![Ino(0)],
+        }
+    }
+
+    /// See [`Self::passive`].
+    #[must_use]
+    pub fn is_passive(&self) -> bool {
+        self.generation == 0 && self.inos == [Ino(0)]
+    }
+}
+
 /// One use of one of a session's slots (P6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotUse {

@@ -230,6 +230,8 @@ pub enum RecallKind {
     LockFreed,
     /// Send [`LeaseDone::Closed`] if no handle can write to the file. It is a question, and recalls nothing. Level 10.
     Writers,
+    /// The region has [news](crate::feed::News) for a mount that follows its log. It is not acknowledged. Level 11.
+    News,
 }
 
 /// A client's periodic renewal of all its leases and views on one node (P8).

@@ -149,6 +149,8 @@ impl Level {
 
     /// The task of a service claims its slot, which fences the task that it replaces.
     pub const TASK_CLAIMS: Self = Self(11);
+    /// Mounts follow a log of their own, whose leaders wake them when it grows.
+    pub const MOUNT_LOGS: Self = Self(11);
 }
 
 impl fmt::Display for Level {

@@ -325,6 +325,8 @@ pub struct CallContext {
     /// counts the bytes that are now durable: possibly fewer than requested, and 0 only at the source's end. After
     /// `Unsupported` the caller must read and write the range itself. Needs feature level 5.
     pub copy_from: Option<CopySource>,
+    /// A [`Call::Lookup`] or [`Call::GetAttr`] may miss what other mounts have yet to commit, and so disturbs none of them.
+    pub is_passive: bool,
 }
 
 /// The position in an open file from which a copy reads.

@@ -23,7 +23,7 @@ use polyfs_schema::volume::Setting;
 use crate::calls::activity::Activity;
 use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
-use crate::process::replayers::Replayers;
+use crate::process::replayers::{self, Replayers};
 use crate::process::signals::StopSignals;
 use crate::process::{privileges, signals};
 use crate::saved::journal;
@@ -190,6 +190,14 @@ impl Requests {
     }
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
+        if self.replayers.is_own(caller.tid) && replayers::is_query(&call) {
+            let step = self.activity.begin();
+            let done = move |outcome| {
+                done(outcome);
+                drop(step);
+            };
+            return self.replayers.query(&self.client, call, Box::new(done));
+        }
         if self.replayers.forbids(caller.tid, &call) {
             return done(Err(FsError::NotPermitted));
         }

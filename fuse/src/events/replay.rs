@@ -2,6 +2,7 @@
 //!
 //! A change is repeated only on descriptors that are proven to be this mount's. Anywhere else it would be real.
 
+use std::cell::RefCell;
 use std::ffi::{CString, OsStr};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
@@ -39,7 +40,9 @@ pub(super) enum Step {
     MoveDirectory(Entry, Entry, INodeNo),
     /// Without an entry, it is for the mount's root.
     Touch(Option<Entry>, Touch),
-    /// For the watchers of an inode that has lost its last name.
+    /// For the watchers of a file whose directories the kernel does not hold.
+    TouchSelf(INodeNo, FileKind, Touch),
+    /// For those of an inode that has lost a name.
     UnlinkSelf(INodeNo, FileKind),
     /// For those of a file that was renamed.
     MoveSelf(INodeNo, FileKind),
@@ -76,6 +79,8 @@ pub(super) struct Replay<'a> {
     script: &'a Script,
     root: OwnedFd,
     device: (u32, u32),
+    /// The directory of the previous step, which saves a walk to it.
+    last_dir: RefCell<Option<(INodeNo, OwnedFd)>>,
 }
 
 /// A name in an open directory of this mount.
@@ -134,19 +139,9 @@ impl<'a> Replay<'a> {
                 script,
                 root,
                 device,
+                last_dir: RefCell::default(),
             })
             .ok_or(Failure::Unavailable)
-    }
-
-    /// Whether the kernel refuses all changes to the mount.
-    pub(super) fn is_read_only(&self) -> bool {
-        let access = fs::accessat(
-            fs::CWD,
-            own_path(&self.root),
-            fs::Access::WRITE_OK,
-            AtFlags::empty(),
-        );
-        access == Err(Errno::ROFS)
     }
 
     /// Raises a step's events or, where the kernel holds a name, an event for that name's inode.
@@ -186,8 +181,15 @@ impl<'a> Replay<'a> {
                 }
             }
             Step::Touch(entry, how) => self.touch(entry.as_ref(), *how),
+            Step::TouchSelf(number, kind, how) => self.touch_self(*number, *kind, *how),
             Step::UnlinkSelf(number, kind) => {
-                self.unlink(&self.hidden("a")?, *kind, alias(*number, *kind, true))
+                match self.unlink(&self.hidden("a")?, *kind, alias(*number, *kind, true)) {
+                    // It has another name.
+                    Err(Failure::Refused) if *kind != FileKind::Directory => {
+                        self.touch_self(*number, *kind, Touch::Attributes)
+                    }
+                    outcome => outcome,
+                }
             }
             Step::MoveSelf(number, kind) => {
                 let from = self.hidden("a")?;
@@ -212,6 +214,17 @@ impl<'a> Replay<'a> {
     }
 
     fn reach(&self, entry: &Entry) -> Result<Opened, Failure> {
+        let fd = match self.last_dir.take() {
+            Some((dir, fd)) if dir == entry.dir => fd,
+            _ => self.walk(entry)?,
+        };
+        let (dir, name) = (entry.dir, entry.name.clone());
+        self.last_dir
+            .replace(fd.try_clone().ok().map(|it| (dir, it)));
+        Ok(Opened { fd, dir, name })
+    }
+
+    fn walk(&self, entry: &Entry) -> Result<OwnedFd, Failure> {
         let mut fd = self.root.try_clone().map_err(|_| Failure::Unavailable)?;
         let mut dir = INodeNo::ROOT;
         for name in &entry.path {
@@ -221,10 +234,7 @@ impl<'a> Replay<'a> {
                 Err(errno) => return Err(errno.into()),
             };
         }
-        let name = entry.name.clone();
-        (dir == entry.dir)
-            .then_some(Opened { fd, dir, name })
-            .ok_or(Failure::Moved)
+        (dir == entry.dir).then_some(fd).ok_or(Failure::Moved)
     }
 
     /// A name in a new dummy directory, whose own name is too long for any real one.
@@ -311,23 +321,40 @@ impl<'a> Replay<'a> {
         let Some(entry) = entry else {
             return set_times(&self.root, true);
         };
-        let (fd, stat) = match self.open_at(&self.reach(entry)?.fd, &entry.name) {
+        let at = self.reach(entry)?;
+        let lookups = vec![at.finds(Found::StandIn)];
+        match self
+            .script
+            .run(lookups, || self.open_at(&at.fd, &at.name))
+            .0
+        {
             // A later record removes the name.
-            Err(Errno::NOENT) => return Err(Failure::Moved),
-            opened => opened?,
-        };
-        let is_file = FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile;
-        match how {
-            Touch::Filled if stat.stx_size == 0 => Ok(()),
-            Touch::Filled | Touch::Modified => set_times(&fd, !is_file),
-            // While a file is open for writing, executing it fails.
-            Touch::Closed if !is_file || stat.stx_mode & 0o111 != 0 => Ok(()),
-            Touch::Closed => {
-                let flags = OFlags::NONBLOCK | OFlags::WRONLY | OFlags::CLOEXEC;
-                Ok(fs::open(own_path(&fd), flags, Mode::empty()).map(drop)?)
-            }
-            _ => set_times(&fd, true),
+            Err(Errno::NOENT) => Err(Failure::Moved),
+            opened => touch_opened(&opened?, how),
         }
+    }
+
+    fn touch_self(&self, number: INodeNo, kind: FileKind, how: Touch) -> Outcome {
+        let at = self.hidden("a")?;
+        let lookups = vec![at.finds(alias(number, kind, false))];
+        touch_opened(&self.call(lookups, || self.open_at(&at.fd, &at.name))?, how)
+    }
+}
+
+fn touch_opened((fd, stat): &(OwnedFd, Statx), how: Touch) -> Outcome {
+    let is_file = FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile;
+    match how {
+        // A further name for a file is not written.
+        Touch::Filled | Touch::ClosedIfNew if stat.stx_nlink > 1 => Ok(()),
+        Touch::Filled if stat.stx_size == 0 => Ok(()),
+        Touch::Filled | Touch::Modified => set_times(fd, !is_file),
+        // While a file is open for writing, executing it fails.
+        Touch::Closed | Touch::ClosedIfNew if !is_file || stat.stx_mode & 0o111 != 0 => Ok(()),
+        Touch::Closed | Touch::ClosedIfNew => {
+            let flags = OFlags::NONBLOCK | OFlags::WRONLY | OFlags::CLOEXEC;
+            Ok(fs::open(own_path(fd), flags, Mode::empty()).map(drop)?)
+        }
+        Touch::Attributes => set_times(fd, true),
     }
 }
 

@@ -57,6 +57,9 @@ pub(crate) fn empty_attr(number: INodeNo, kind: FileKind) -> FileAttr {
 pub(crate) enum Found {
     Nothing,
     Dummy(INodeNo),
+    /// The name's inode if the kernel has that, and otherwise a dummy with its size and links. The kernel's cache thus
+    /// gains no real inode.
+    StandIn,
     /// A directory that the kernel still holds under this, its former name.
     Moved(INodeNo),
     /// A real inode in a dummy directory, where its events reach only its own watchers. With `is_unlinked`, it has lost its last name.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use polyfs_schema::attr::{Attr, FileKind};
 
 /// At this many, all are forgotten.
-const INODES_MAX: usize = 1 << 18;
+const INODES_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct ToldNames {
@@ -35,7 +35,7 @@ impl ToldNames {
     }
 
     /// A reply is about to give the kernel this inode under this name.
-    pub(crate) fn tell(&self, number: INodeNo, attr: &Attr, dir: INodeNo, name: &[u8]) {
+    pub(super) fn tell(&self, number: INodeNo, attr: &Attr, dir: INodeNo, name: &[u8]) {
         match attr.nlink > 1 && attr.kind != FileKind::Directory {
             true => self.forget(number),
             false => self.set(number, dir, name),

@@ -68,9 +68,7 @@ pub(crate) fn read_plus(
                         placeholders.listed(numbers.number(entry.ino));
                     }
                     if let Some(attr) = entry.attr.as_ref().filter(|_| !full && is_shown(entry)) {
-                        events
-                            .told
-                            .tell(numbers.number(entry.ino), attr, ino, &entry.name);
+                        events.tell(numbers.number(entry.ino), attr, ino, &entry.name);
                     }
                     if !full && is_shown(entry) && entry.kind == FileKind::Directory {
                         // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.

@@ -15,6 +15,7 @@ use polyfs_schema::vfs::{Call, Outcome, Reply};
 use crate::caches::page_cache::PageCache;
 use crate::calls::requests::Requests;
 use crate::context::Context;
+use crate::events::Events;
 use crate::process::caller::Caller;
 use crate::process::signals;
 use crate::protocol::convert::{Numbers, UNCACHED};
@@ -24,6 +25,7 @@ use crate::protocol::errno::failure;
 pub(crate) struct HandleLookup {
     requests: Arc<Requests>,
     pages: Arc<PageCache>,
+    events: Arc<Events>,
     numbers: Numbers,
     caller: Caller,
     reply: ReplyEntry,
@@ -34,6 +36,7 @@ impl HandleLookup {
         Self {
             requests: Arc::clone(&cx.requests),
             pages: Arc::clone(&cx.pages),
+            events: Arc::clone(&cx.events),
             numbers: cx.numbers,
             caller: request.into(),
             reply,
@@ -89,6 +92,9 @@ impl HandleLookup {
 
     fn found(self, attr: Attr) {
         let (numbers, reply) = (self.numbers, self.reply);
+        if attr.kind == FileKind::Directory {
+            self.events.directories.add(numbers.number(attr.ino));
+        }
         let reply = move |attr, _| reply.entry(&UNCACHED, &numbers.attr(&attr), Generation(0));
         self.pages
             .report_attr(self.caller.through(None), Report::Entry, attr, reply);

@@ -36,7 +36,10 @@ pub(crate) fn lookup(
         (parent, name.to_owned()),
     );
     cx.known.named(parent);
-    cx.dirs.names.begin_lookup(tid, dir);
+    // A passive result must not be cached.
+    if !cx.requests.replayers.is_own(tid) {
+        cx.dirs.names.begin_lookup(tid, dir);
+    }
     cx.dirs.listings.looked_up(dir);
     let (this, name) = (Arc::clone(cx), name.as_bytes().to_vec());
     cx.call(caller, Call::Lookup { dir, name }, move |outcome| {
@@ -44,9 +47,7 @@ pub(crate) fn lookup(
         let grant = names.end_lookup(tid, dir, place.1.as_bytes(), &outcome);
         if let Ok(Reply::Attr(attr)) = &outcome {
             let number = this.numbers.number(attr.ino);
-            this.events
-                .told
-                .tell(number, attr, parent, place.1.as_bytes());
+            this.events.tell(number, attr, parent, place.1.as_bytes());
         }
         match outcome {
             Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {

@@ -33,11 +33,13 @@ pub(crate) fn make(
     };
     let (pages, numbers) = (Arc::clone(&cx.pages), cx.numbers);
     let (dentries, name) = (Arc::clone(&cx.dentries), name.to_owned());
+    let events = Arc::clone(&cx.events);
     cx.call(caller, call, move |outcome| {
         if let Ok(Reply::Attr(attr)) = &outcome
             && attr.kind == FileKind::Directory
         {
             dentries.found(numbers.number(attr.ino), dir, &name);
+            events.tell(numbers.number(attr.ino), attr, dir, name.as_bytes());
         }
         send_entry(&pages, numbers, caller, outcome, reply);
     });

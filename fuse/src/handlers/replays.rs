@@ -1,10 +1,14 @@
-//! The requests of the thread that repeats other mounts' changes. Only lookups and attributes reach the client.
+//! The requests of the thread that repeats other mounts' changes. Only lookups and attributes reach the client,
+//! as passive calls.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use fuser::{Errno, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyOpen};
+use fuser::{
+    Errno, FileAttr, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyOpen,
+    Request,
+};
 use polyfs_page_cache::Report;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;
@@ -13,7 +17,7 @@ use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::context::Context;
 use crate::events::script::{self, Found, Lookup};
-use crate::handlers::lookup;
+use crate::handlers::{attributes, lookup};
 use crate::process::caller::Caller;
 use crate::protocol::convert::UNCACHED;
 
@@ -36,7 +40,7 @@ pub(crate) fn lookup(cx: &Arc<Context>, caller: Caller, lookup: Lookup, reply: R
             None => return reply.error(UNAVAILABLE),
         },
         Found::Nothing | Found::Dummy(_) if is_hidden => return send(cx, &lookup, reply),
-        Found::Nothing | Found::Dummy(_) => Call::Lookup {
+        Found::Nothing | Found::Dummy(_) | Found::StandIn => Call::Lookup {
             dir: cx.numbers.ino(lookup.dir),
             name: lookup.name.clone(),
         },
@@ -96,7 +100,12 @@ fn decide(
                 );
             }
         }
-        (Found::Nothing | Found::Dummy(_), None) => {}
+        (Found::StandIn, Some(current)) if cx.events.is_cached(cx.numbers.number(current.ino)) => {
+            let name = OsStr::from_bytes(&lookup.name);
+            return lookup::lookup(cx, caller, lookup.dir, name, reply);
+        }
+        (Found::StandIn, Some(current)) => return stand_in(cx, &current, reply),
+        (Found::Nothing | Found::Dummy(_) | Found::StandIn, None) => {}
     }
     send(cx, lookup, reply);
 }
@@ -112,6 +121,22 @@ fn send(cx: &Context, lookup: &Lookup, reply: ReplyEntry) {
 fn send_dummy(number: INodeNo, reply: ReplyEntry) {
     let kind = script::dummy_kind(number).expect("it is a dummy");
     reply.entry(&UNCACHED, &script::empty_attr(number, kind), Generation(0));
+}
+
+fn stand_in(cx: &Context, real: &Attr, reply: ReplyEntry) {
+    let number = cx.events.script.dummy(real.kind);
+    let kind = script::dummy_kind(number).expect("it is a dummy");
+    let attr = FileAttr {
+        size: real.size,
+        nlink: real.nlink.max(1),
+        perm: if kind == FileKind::Regular {
+            0o600
+        } else {
+            0o700
+        },
+        ..script::empty_attr(number, kind)
+    };
+    reply.entry(&UNCACHED, &attr, Generation(0));
 }
 
 /// Gives a real inode a name in a dummy directory. An inode that exists gets its true attributes.
@@ -147,11 +172,36 @@ fn alias(
     }
 }
 
-/// GETATTR of a dummy. No other thread can reach one by its name.
-pub(crate) fn getattr(is_replay: bool, number: INodeNo, kind: FileKind, reply: ReplyAttr) {
-    match is_replay {
-        true => reply.attr(&UNCACHED, &script::empty_attr(number, kind)),
-        false => reply.error(Errno::ESTALE),
+/// GETATTR, if it is of a dummy or a replay's of a directory. Otherwise this returns the reply.
+pub(crate) fn getattr(
+    cx: &Context,
+    request: &Request,
+    number: INodeNo,
+    reply: ReplyAttr,
+) -> Option<ReplyAttr> {
+    let (is_replay, dummy) = (cx.is_replay(request), script::dummy_kind(number));
+    if is_replay {
+        cx.events.script.note_getattr(number);
+    }
+    match dummy {
+        // No other thread can reach one by its name.
+        Some(_) if !is_replay => reply.error(Errno::ESTALE),
+        Some(kind) => reply.attr(&UNCACHED, &script::empty_attr(number, kind)),
+        // The kernel ignores a reply that an invalidation has overtaken, and checks the permissions that it knew.
+        None if is_replay && cx.events.directories.contains(number) => {
+            cx.invalidator.notifier().drop_attributes(number);
+            reply.attr(&UNCACHED, &script::empty_attr(number, FileKind::Directory));
+        }
+        None => return Some(reply),
+    }
+    None
+}
+
+/// SETATTR, which changes nothing.
+pub(crate) fn setattr(cx: &Context, caller: Caller, number: INodeNo, reply: ReplyAttr) {
+    match script::dummy_kind(number) {
+        Some(kind) => reply.attr(&UNCACHED, &script::empty_attr(number, kind)),
+        None => attributes::set_unchanged(cx, caller, cx.numbers.ino(number), reply),
     }
 }
 

@@ -320,8 +320,24 @@ pub fn unmount(path: &Path, lazy: bool) -> Result<(), MountError> {
     {
         return Err(MountError::MountedElsewhere { path, places });
     }
-    release(&path, lazy)
+    let mut result = release(&path, lazy);
+    // An unprivileged mount keeps itself open while it raises inotify events, and shows as no user.
+    let may_be_busy =
+        |it: &Result<(), _>| matches!(it, Err(MountError::Busy { .. } | MountError::Failed { .. }));
+    if may_be_busy(&result) && users::processes_in(&path).is_empty() {
+        for _ in 0..BUSY_RETRIES {
+            std::thread::sleep(BUSY_PAUSE);
+            result = release(&path, lazy);
+            if !may_be_busy(&result) {
+                break;
+            }
+        }
+    }
+    result
 }
+
+const BUSY_RETRIES: u32 = 30;
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Unmounts a mount of ours from `path`, wherever else it is mounted.
 pub(crate) fn release(path: &Path, lazy: bool) -> Result<(), MountError> {

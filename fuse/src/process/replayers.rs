@@ -5,9 +5,13 @@
 //! has exited is another thread's.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use polyfs_schema::vfs::Call;
+use polyfs_client::port::{CallId, Signal};
+use polyfs_driver::{ClientHandle, Done};
+use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::{Call, CallContext};
 
 /// A thread, by its process ID and its own.
 pub(crate) type ThreadId = (u32, u32);
@@ -19,6 +23,8 @@ pub(crate) struct Replayers {
     own: AtomicU32,
     earlier: Mutex<Vec<ThreadId>>,
     has_earlier: AtomicBool,
+    /// The latest query of this worker's thread.
+    query: Mutex<Arc<OnceLock<CallId>>>,
 }
 
 impl Replayers {
@@ -41,15 +47,34 @@ impl Replayers {
     /// writes in its name are the kernel's.
     pub(crate) fn forbids(&self, tid: u32, call: &Call) -> bool {
         (self.is_own(tid) || self.is_earlier(tid))
+            && !is_query(call)
             && !matches!(
                 call,
-                Call::Lookup { .. }
-                    | Call::GetAttr { .. }
-                    | Call::GetXattr { .. }
-                    | Call::Read { .. }
-                    | Call::Write { .. }
-                    | Call::Release { .. }
+                Call::Read { .. } | Call::Write { .. } | Call::Release { .. }
             )
+    }
+
+    /// Makes a passive call for this worker's thread. No program waits for it, so it is neither traced nor logged.
+    pub(crate) fn query(&self, client: &ClientHandle, call: Call, done: Done) {
+        let context = CallContext {
+            is_passive: true,
+            ..CallContext::default()
+        };
+        let id = Arc::default();
+        *self.query.lock() = Arc::clone(&id);
+        let done = move |outcome| match outcome {
+            Err(FsError::Interrupted) => done(Err(FsError::Io)),
+            outcome => done(outcome),
+        };
+        client.call_tracked(context, call, &id, Box::new(done));
+    }
+
+    /// Fails that call if it has been stuck for a while.
+    pub(crate) fn end_stuck_query(&self, client: &ClientHandle) {
+        let id = self.query.lock().get().copied();
+        if let Some(id) = id {
+            client.interrupt(id, Signal::Fatal);
+        }
     }
 
     fn is_earlier(&self, tid: u32) -> bool {
@@ -62,6 +87,14 @@ impl Replayers {
             .store(!earlier.is_empty(), Ordering::SeqCst);
         earlier.iter().any(|thread| thread.1 == tid)
     }
+}
+
+/// Whether a replay may need the call.
+pub(crate) const fn is_query(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Lookup { .. } | Call::GetAttr { .. } | Call::GetXattr { .. }
+    )
 }
 
 /// False only if the thread has certainly exited.

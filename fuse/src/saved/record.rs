@@ -54,6 +54,9 @@ pub struct Record {
     pub(crate) files: Vec<u64>,
     /// Each directory that the kernel knows, with its parent and name.
     pub(crate) directories: Vec<(u64, u64, Vec<u8>)>,
+    /// All directories that programs may watch, unless some are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) held_directories: Option<Vec<u64>>,
     /// Open directories that use the kernel's cached listing, by the cluster's inode numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) listings: Vec<(Ino, Handle)>,

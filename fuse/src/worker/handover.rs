@@ -60,6 +60,7 @@ impl AdapterState {
             files: self.cx.files.export(),
             listings: self.cx.dirs.listings.table.lock().export(),
             directories: self.cx.dentries.export(),
+            held_directories: self.cx.events.export(),
             reported_losses: self.cx.mount_sync.reported.load(Ordering::Relaxed),
         }
     }
@@ -82,6 +83,7 @@ impl AdapterState {
         }
         self.cx.dirs.listings.table.lock().import(&record.listings);
         self.cx.dentries.import(&record.directories);
+        self.cx.events.import(record.held_directories.as_deref());
         self.cx
             .mount_sync
             .reported

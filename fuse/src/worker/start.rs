@@ -131,7 +131,7 @@ impl Worker {
     /// If the journal cannot be read.
     pub fn serve(self) -> io::Result<(Mounted, Handover, Connection)> {
         let events = Arc::clone(&self.cx.events);
-        self.start_reading().inspect(|_| events.resume())
+        self.start_reading().inspect(|_| events.start())
     }
 
     fn start_reading(mut self) -> io::Result<(Mounted, Handover, Connection)> {

@@ -9,6 +9,7 @@ import ctypes
 import json
 import os
 import random
+import re
 import select
 import signal
 import statistics
@@ -183,7 +184,7 @@ def check_scopes() -> None:
     sh("mkdir b/inside b/private")
     Path("token").write_text(run("token create data"))
     secret = os.environ.pop("POLYFS_SECRET_FILE")
-    scoped = mount("c", "--token-file token --subdir inside --notify")
+    scoped = mount("c", "--token-file token --subdir inside")
     os.environ["POLYFS_SECRET_FILE"] = secret
     await_events("c", "b/inside")
     script = "echo 1 >b/private/hidden; mv b/private/hidden b/inside/shown"
@@ -192,15 +193,18 @@ def check_scopes() -> None:
     stop(scoped)
     passed("a token's mount of a subdirectory gets the events of its tree")
     run("mount c --volume data --notify --read-only", 2, "--notify")
-    plain = mount("c", "--volume data")
+    run("volume set data --notify=false")
+    assert not json.loads(run("volume show data --json"))["volume"]["notify"]
+    plain, forced = mount("c", "--volume data"), mount("f", "--volume data --notify")
     watcher = Watcher("c", ".")
-    Watcher("a", ".").expect("mkdir b/unseen", "create unseen")
+    await_events("f", "b")
     assert not watcher.read(1)
     run("volume set data --notify")
     assert json.loads(run("volume show data --json"))["volume"]["notify"]
     await_events("c", "b")
     stop(plain)
-    passed("events are off until the volume's option is set")
+    stop(forced)
+    passed("the volume's option turns events off, except on a mount with the flag")
 
 
 def check_events() -> None:
@@ -208,7 +212,7 @@ def check_events() -> None:
     os.environ["POLYFS_SECRET_FILE"] = "secret"
     Cluster(1)
     run("volume create data")
-    mount("a", "--volume data --notify")
+    mount("a", "--volume data")
     mount("b", "--volume data")
     await_events("a", "b")
     check_kinds()
@@ -216,6 +220,67 @@ def check_events() -> None:
     print(f"figure worst {max(DELAYS):.2f} s")
     check_surroundings()
     check_scopes()
+
+
+def requests(operation: str) -> int:
+    with urllib.request.urlopen("http://127.0.1.2:7780/metrics?scope=node") as page:
+        pattern = rf'node_request_duration_seconds_count\{{.*"{operation}".*\}} (\d+)'
+        return sum(map(int, re.findall(pattern, page.read().decode())))
+
+
+def is_quiet() -> bool:
+    before = requests("metadata_read")
+    time.sleep(3)
+    return requests("metadata_read") == before
+
+
+def check_idle() -> None:
+    Cluster(1, flags="--http 127.0.1.2:7780")
+    run("volume create data --metadata deferred")
+    mount("b", "--volume data")
+    sh("mkdir -p b/build b/x/y; cd b; touch x/y/old; cd build; touch $(seq 300); sync .")
+    keeper = mount("a", "--volume data")
+    watcher, watched_at = Watcher("a", "build", "x/y"), time.monotonic()
+    with open("b/x/y/old", "a") as file:
+        print("line", file=file, flush=True)
+        watcher.wait("modify x/y/old")
+        until("an end of the queries", is_quiet)
+    watcher.wait("close x/y/old")
+    passed("an idle mount sends no query, even while it awaits a close")
+
+    # The watcher's lookups have recalled a lease, which is then not requested for 10 s.
+    time.sleep(max(0, watched_at + 11 - time.monotonic()))
+    before = requests("metadata_write")
+    events = watcher.expect("rm b/build/*; mkdir b/build/end", "create build/end")
+    commits = requests("metadata_write") - before
+    print(f"figure {commits} commits for 300 deferred deletes")
+    assert sum(it.startswith("delete") for it in events) == 300 and commits < 100
+    passed("its events leave another mount its directory leases")
+
+    def has_thread() -> bool:
+        command = ["ps", "-Lo", "comm=", str(worker(keeper))]
+        return "polyfs-events" in subprocess.check_output(command, text=True)
+
+    until("the end of the thread", lambda: not has_thread())
+    run("reload a")
+    watcher.expect("echo 2 >>b/x/y/old", "modify x/y/old", "close x/y/old")
+    os.kill(worker(keeper), signal.SIGKILL)
+    watcher.expect("sleep 1; chmod 600 b/x/y/old", "attrib x/y/old")
+    passed("a new worker finds the watched directories")
+
+
+def check_failover() -> None:
+    cluster = Cluster(1, 3)
+    mount("a")
+    mount("b")
+    watcher = Watcher("a", ".")
+    for number, node in enumerate(cluster.nodes):
+        # Its connections stay open, so only the next leader can wake the mount.
+        node.send_signal(signal.SIGSTOP)
+        watcher.expect(f"mkdir b/{number}", f"create {number}")
+        node.send_signal(signal.SIGCONT)
+        cluster.wait(lambda it: it["health"] == "ok")
+    passed("a waiting mount gets its events from each new leader")
 
 
 def content(path: str) -> bytes | None:
@@ -276,7 +341,7 @@ def check_faults() -> None:
     mount("b")
     sh("mkdir b/d b/e; echo 1 >b/steady")
     os.setgid(4242)
-    keeper = mount("a", "--notify")
+    keeper = mount("a")
     os.setgid(0)
     await_events("a", "b")
     names = [f"{directory}/{number}" for directory in "de" for number in range(12)]
@@ -418,7 +483,7 @@ def check_node() -> None:
 
 def check_programs() -> None:
     Cluster(1)
-    mount("a", "--notify")
+    mount("a")
     mount("b")
     await_events("a", "b")
     check_node()
@@ -427,7 +492,13 @@ def check_programs() -> None:
 
 
 if __name__ == "__main__":
-    CASES = {"events": check_events, "faults": check_faults, "programs": check_programs}
+    CASES = {
+        "events": check_events,
+        "idle": check_idle,
+        "failover": check_failover,
+        "faults": check_faults,
+        "programs": check_programs,
+    }
     if CASE == "mounted":
         await_events("a", "b")
         check_kinds()

@@ -46,9 +46,6 @@ pub(crate) struct Options {
         hide_possible_values = true
     )]
     require: Vec<Kind>,
-    /// Start the mounts with --notify, so that each repeats the others' changes in its kernel
-    #[arg(long, conflicts_with = "directories")]
-    notify: bool,
     /// Continue after a failure, and tally the violated rules
     #[arg(long)]
     keep_going: bool,
@@ -82,7 +79,7 @@ pub(crate) fn run(
     cluster_home: &Path,
 ) -> Result<bool> {
     let target = match binary {
-        Some(binary) => Target::start(binary, cluster_home, options.notify)?,
+        Some(binary) => Target::start(binary, cluster_home)?,
         None => Target::existing(
             options.directories.clone(),
             options

@@ -73,7 +73,7 @@ impl Target {
     }
 
     /// Starts a node and its mounts on loopback.
-    pub(super) fn start(binary: &Path, home: &Path, notifies: bool) -> Result<Self> {
+    pub(super) fn start(binary: &Path, home: &Path) -> Result<Self> {
         let disk = Disk(home.join("n1"));
         std::fs::create_dir(&disk.0)?;
         disk.mount(MsFlags::empty(), DISK_BYTES)?;
@@ -87,9 +87,8 @@ impl Target {
         )?;
         cluster.add_with(1, |_| Ok(vec![format!("--headroom={HEADROOM_BYTES}")]))?;
         cluster.await_level_above(0)?;
-        let flags = notifies.then_some("--notify");
         let mounts = (0..MOUNTS_MAX)
-            .map(|index| cluster.mount_with(&format!("m{index}"), flags.as_slice()))
+            .map(|index| cluster.mount_with(&format!("m{index}"), &[]))
             .collect::<Result<Vec<_>>>()?;
         Ok(Self {
             directories: mounts.iter().map(|mount| mount.point.clone()).collect(),

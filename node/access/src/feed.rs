@@ -4,15 +4,18 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use polyfs_change_feed::{Batch, Consumer, Cursor};
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
-use polyfs_schema::feed::{FeedQuery, FeedReply};
-use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::feed::{FeedQuery, FeedQueryKind, FeedReply};
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::Place;
 use polyfs_schema::request::{
     Answer, Aside, Header, MetaQuery, MetaReply, Refusal, Request, RequestBody, Space,
 };
@@ -160,6 +163,8 @@ pub struct FeedRouter<R: Runtime> {
     regions: Vec<RegionLine>,
     /// The first exchange since which no region has replied.
     stalled_since: Option<Instant>,
+    /// The session that each replica knows as a follower, and the connection that told it.
+    announced: SortedMap<(GroupId, NodeId), (SessionId, Option<u64>)>,
 }
 
 impl<R: Runtime> FeedRouter<R> {
@@ -169,6 +174,7 @@ impl<R: Runtime> FeedRouter<R> {
             access,
             regions: Vec::new(),
             stalled_since: None,
+            announced: SortedMap::new(),
         }
     }
 
@@ -197,15 +203,48 @@ impl<R: Runtime> FeedRouter<R> {
                 .iter()
                 .map(|query| self.send(session, query, timeout)),
         );
-        let answers = queries.iter().zip(join_all(sent).await);
+        let answers = join_all(sent).await;
+        let needs_map = !answers.iter().all(|answer| {
+            matches!(
+                answer,
+                Some(Answer::Meta(_) | Answer::Refused(Refusal::Busy | Refusal::SessionEnded))
+            )
+        });
+        let answers = queries.iter().zip(answers);
         let replies = Vec::from_iter(answers.map(|(query, answer)| self.accept(query, answer)));
         if replies.iter().any(Option::is_some) {
             self.stalled_since = None;
         }
-        if replies.iter().any(Option::is_none) {
+        if needs_map {
             self.fetch_map().await;
         }
         replies
+    }
+
+    /// Keeps the connections to all replicas open for a minute, and makes each report its leaderships to a session that
+    /// follows the mount log `log`. A replica is told once for each connection.
+    pub fn stay_subscribed(&mut self, session: SessionId, log: VolumeId) {
+        let before = std::mem::take(&mut self.announced);
+        for region in &self.regions {
+            for node in region.replicas.iter().map(|it| it.node) {
+                self.access.keep_connected(node);
+                let connection = self.access.links().to(node).map(|it| it.number());
+                if connection.is_none() && self.access.local_node() != Some(node) {
+                    continue;
+                }
+                let (replica, told) = ((region.group, node), (session, connection));
+                if before.get(&replica) != Some(&told) && region.leader != Some(node) {
+                    let query = FeedQuery {
+                        volume: log,
+                        place: Place(region.places.start),
+                        kind: FeedQueryKind::Closed(Vec::new()),
+                    };
+                    let (request, ignore) = (request(region, session, &query), |_, _| ());
+                    (self.access).request(node, request, Bytes::new(), Box::new(ignore));
+                }
+                self.announced.insert(replica, told);
+            }
+        }
     }
 
     async fn fetch_map(&mut self) {
@@ -215,6 +254,7 @@ impl<R: Runtime> FeedRouter<R> {
             return;
         };
         lines.retain(|it| it.space == Space::Meta);
+        lines.shrink_to_fit();
         // The master learns of new leaders later than their replicas.
         for known in &self.regions {
             if let Some(region) = lines.iter_mut().find(|it| it.group == known.group) {
@@ -242,20 +282,8 @@ impl<R: Runtime> FeedRouter<R> {
                 .checked_rem(region.replicas.len() as u64)?;
             Some(region.replicas[usize::try_from(any).ok()?].node)
         })?;
-        let header = Header {
-            group: region.group,
-            epoch: region.epoch,
-            session,
-            renewal: Renewal(0),
-            slot: None,
-            seen: Timestamp::default(),
-            aside: Aside::default(),
-        };
-        let body = RequestBody::MetaQuery(MetaQuery::Feed(query.clone()));
-        let (reply, _) = self
-            .access
-            .request_once(node, Request { header, body }, timeout)
-            .await?;
+        let request = request(region, session, query);
+        let (reply, _) = self.access.request_once(node, request, timeout).await?;
         let Reply::Answer(answer) = reply else {
             return None;
         };
@@ -278,4 +306,18 @@ impl<R: Runtime> FeedRouter<R> {
         }
         None
     }
+}
+
+fn request(region: &RegionLine, session: SessionId, query: &FeedQuery) -> Request {
+    let header = Header {
+        group: region.group,
+        epoch: region.epoch,
+        session,
+        renewal: Renewal(0),
+        slot: None,
+        seen: Timestamp::default(),
+        aside: Aside::default(),
+    };
+    let body = RequestBody::MetaQuery(MetaQuery::Feed(query.clone()));
+    Request { header, body }
 }

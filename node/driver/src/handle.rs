@@ -12,7 +12,7 @@ use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_client::programs::Program;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::feed::{FeedQuery, FeedReply};
-use polyfs_schema::ids::SessionId;
+use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
@@ -74,6 +74,7 @@ pub(crate) trait Calls: Send + Sync {
         session: SessionId,
         queries: Vec<FeedQuery>,
     ) -> BoxFuture<'_, Vec<Option<FeedReply>>>;
+    fn stay_subscribed(&self, session: SessionId, log: VolumeId) -> BoxFuture<'_, ()>;
     /// Starts a [`polyfs_client::Client::snapshot_reader`] on the same connections.
     fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle;
 }

@@ -48,7 +48,7 @@ use polyfs_net::sessions::Route;
 use polyfs_net::wire::{Message, Reply};
 use polyfs_schema::attr::{Attr, Name};
 use polyfs_schema::feed::{FeedQuery, FeedReply};
-use polyfs_schema::ids::{GroupId, NodeId, SessionId};
+use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -295,6 +295,7 @@ impl<R: Runtime> Driver<R> {
         let effects = {
             let mut inner = self.inner.lock();
             inner.client.set_level(level);
+            inner.notify.level = Some(level);
             let input = give(&mut inner);
             inner.step(now, input, &self.losses, &self.wakeup)
         };
@@ -379,6 +380,7 @@ impl<R: Runtime> Driver<R> {
         let mount = Arc::downgrade(self);
         let route = Route::Local(Arc::new(move |node, message| {
             let Some(mount) = mount.upgrade() else { return };
+            mount.inner.lock().notify.on_message(&message);
             match message {
                 Message::Recall { recall, .. } => mount.feed(Input::Recall { node, recall }),
                 Message::Era { session, notice } => mount.feed(Input::Era { session, notice }),
@@ -453,16 +455,13 @@ impl<R: Runtime> Driver<R> {
             let next = mount_settings::follow_up(&request, &reply, mount.level());
             let (reply, settings) = mount_settings::incoming(mount.statfs.incoming(reply));
             mount.drive(|inner| {
-                if let Some(settings) = settings {
-                    inner.client.set_volume_settings(settings);
-                }
+                settings.inspect(|_| mount_settings::apply(inner, settings));
                 Input::MasterAnswer { message, reply }
             });
             if let Some(next) = next {
                 let reply = mount.access.ask_master(next).await;
                 mount.drive(|inner| {
-                    let settings = mount_settings::received(reply, inner.client.volume_settings());
-                    inner.client.set_volume_settings(settings);
+                    mount_settings::apply(inner, mount_settings::received(reply));
                     Input::Tick
                 });
             }
@@ -765,6 +764,10 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         queries: Vec<FeedQuery>,
     ) -> BoxFuture<'_, Vec<Option<FeedReply>>> {
         Box::pin(async move { self.feed.lock().await.exchange(session, &queries).await })
+    }
+
+    fn stay_subscribed(&self, session: SessionId, log: VolumeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.feed.lock().await.stay_subscribed(session, log) })
     }
 
     fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle {

@@ -4,7 +4,9 @@
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::volume::{Setting, VolumeReply, VolumeRequest, VolumeSettings};
+use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
+
+use crate::Inner;
 
 /// Makes a renewal return the settings too, if the master supports that.
 pub(crate) fn outgoing(request: MasterRequest, level: Level) -> MasterRequest {
@@ -53,15 +55,20 @@ pub(crate) fn follow_up(
     (level >= Level::BATCHES).then_some(MasterRequest::Operator(request))
 }
 
-/// The settings in its response. Without one, the switches are off, since that promises the most. The `known` timeout
-/// and notifications stay, because an outage may have begun.
-pub(crate) fn received(reply: Option<MasterReply>, known: VolumeSettings) -> VolumeSettings {
-    let settings = match reply {
+/// The settings in its response.
+pub(crate) fn received(reply: Option<MasterReply>) -> Option<VolumeSettings> {
+    match reply {
         Some(MasterReply::Operator(Answer::Volume(VolumeReply::Settings(all)))) => {
             all.into_values().next()
         }
         _ => None,
-    };
-    let kept = VolumeSettings::default().with(Setting::Notify, known.has(Setting::Notify));
-    settings.unwrap_or(kept.with_timeout(known.timeout()))
+    }
+}
+
+/// Without settings, the switches are off, since that promises the most. The timeout and notifications stay, because an
+/// outage may have begun.
+pub(crate) fn apply(inner: &mut Inner, settings: Option<VolumeSettings>) {
+    let kept = VolumeSettings::default().with_timeout(inner.client.volume_settings().timeout());
+    inner.client.set_volume_settings(settings.unwrap_or(kept));
+    inner.notify.settings = settings.or(inner.notify.settings);
 }

@@ -1,14 +1,37 @@
-//! What a mount needs to raise events for other mounts' changes: whether it should, and the volume's change logs.
+//! What a mount needs to raise events for other mounts' changes: whether it should, the volume's logs, and their news.
 
 use polyfs_client::Client;
-use polyfs_schema::feed::{FeedQuery, FeedReply};
-use polyfs_schema::ids::SessionId;
-use polyfs_schema::volume::Setting;
+use polyfs_net::wire::Message;
+use polyfs_schema::feed::{FeedQuery, FeedReply, News};
+use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::request::RecallKind;
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::ClientHandle;
 
+/// How a mount learns of other mounts' changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Following {
+    /// It raises no events for them.
+    Off,
+    /// It polls the volume's log, since the cluster is below level 11.
+    Polls,
+    /// It reads the mount log when it has news.
+    AwaitsNews,
+}
+
+/// What [`watch`] reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// The first value, or a new one.
+    Following(Following),
+    /// Queries must be repeated.
+    News(News),
+}
+
 /// See [`watch`].
-pub type OnNotify = Box<dyn Fn(bool) + Send + Sync>;
+pub type OnUpdate = Box<dyn Fn(Update) + Send + Sync>;
 
 /// Takes the result of [`ask_feed`].
 pub type FeedReplies = Box<dyn FnOnce(Vec<Option<FeedReply>>) + Send>;
@@ -16,17 +39,62 @@ pub type FeedReplies = Box<dyn FnOnce(Vec<Option<FeedReply>>) + Send>;
 #[derive(Default)]
 pub(crate) struct NotifyWatch {
     is_forced: bool,
-    /// With the value that it last got.
-    callback: Option<(OnNotify, bool)>,
+    /// As the master last reported them. Unlike the client's, they outlast an outage.
+    pub(crate) settings: Option<VolumeSettings>,
+    pub(crate) level: Option<Level>,
+    callback: Option<OnUpdate>,
+    reported: Option<Following>,
+    /// The leaders' subscriptions are this session's.
+    session: Option<SessionId>,
 }
 
 impl NotifyWatch {
+    /// `None` until the volume's settings are known.
+    fn following(&self, is_read_only: bool) -> Option<Following> {
+        let level = self.level?;
+        if is_read_only || level < Level::NOTIFICATIONS {
+            return Some(Following::Off);
+        }
+        let settings = self.settings?;
+        // No other mount can change an exclusive volume.
+        let is_on =
+            (self.is_forced || settings.notifies(level)) && !settings.has(Setting::Exclusive);
+        Some(match (is_on, level >= Level::MOUNT_LOGS) {
+            (false, _) => Following::Off,
+            (true, false) => Following::Polls,
+            (true, true) => Following::AwaitsNews,
+        })
+    }
+
     pub(crate) fn poll(&mut self, client: &Client) {
-        let is_wanted = self.is_forced || client.volume_settings().has(Setting::Notify);
-        if let Some((callback, reported)) = &mut self.callback
-            && std::mem::replace(reported, is_wanted) != is_wanted
+        let Some(callback) = &self.callback else {
+            return;
+        };
+        if let Some(following) = self.following(client.is_read_only())
+            && self.reported.replace(following) != Some(following)
         {
-            callback(is_wanted);
+            callback(Update::Following(following));
+        }
+        let session = client.latest_session();
+        if std::mem::replace(&mut self.session, session) != session {
+            self.on_news(News::Unknown);
+        }
+    }
+
+    /// A node has sent a message to the mount's session.
+    pub(crate) fn on_message(&self, message: &Message) {
+        match message {
+            Message::Recall { recall, .. } if recall.want == RecallKind::News => {
+                self.on_news(News::of_recall(recall.ino, recall.round));
+            }
+            Message::LeaderChanged { .. } => self.on_news(News::Unknown),
+            _ => {}
+        }
+    }
+
+    fn on_news(&self, news: News) {
+        if let Some(callback) = &self.callback {
+            callback(Update::News(news));
         }
     }
 }
@@ -36,21 +104,60 @@ pub fn force(client: &ClientHandle) {
     client.0.inner().lock().notify.is_forced = true;
 }
 
-/// Sets a callback for when notifications are turned on, which may be at once, or off again. It runs under a lock and must
-/// not block.
-pub fn watch(client: &ClientHandle, callback: OnNotify) {
+/// Sets a callback for updates, which may begin at once. It runs under a lock and must not block.
+pub fn watch(client: &ClientHandle, callback: OnUpdate) {
     let inner = &mut *client.0.inner().lock();
-    inner.notify.callback = Some((callback, false));
+    inner.notify.callback = Some(callback);
+    (inner.notify.reported, inner.notify.session) = (None, inner.client.latest_session());
     inner.notify.poll(&inner.client);
 }
 
 /// Sends each query once. `done` gets their replies, or `None` for those that must be repeated.
 pub fn ask_feed(client: &ClientHandle, queries: Vec<FeedQuery>, done: FeedReplies) {
-    let (this, session) = (
-        client.clone(),
-        client.latest_session().unwrap_or(SessionId::CLUSTER),
-    );
+    let (this, session) = (client.clone(), session(client));
     client.0.spawn(Box::pin(async move {
         done(this.0.ask_feed(session, queries).await);
     }));
+}
+
+/// Makes sure that the news of a mount log arrive for another minute, also from new leaders. Usually it sends nothing.
+pub fn stay_subscribed(client: &ClientHandle, log: VolumeId) {
+    let (this, session) = (client.clone(), session(client));
+    client.0.spawn(Box::pin(async move {
+        this.0.stay_subscribed(session, log).await;
+    }));
+}
+
+fn session(client: &ClientHandle) -> SessionId {
+    client.latest_session().unwrap_or(SessionId::CLUSTER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_follows_a_shared_volume_unless_it_opts_out() {
+        use Following::{AwaitsNews, Off, Polls};
+        let (old, new) = (Level::NOTIFICATIONS, Level::MOUNT_LOGS);
+        for (level, setting, is_forced, expected) in [
+            (new, Setting::SnapshotDir, false, AwaitsNews),
+            (new, Setting::NoNotify, false, Off),
+            (new, Setting::NoNotify, true, AwaitsNews),
+            (new, Setting::Exclusive, true, Off),
+            (old, Setting::SnapshotDir, false, Off),
+            (old, Setting::SnapshotDir, true, Polls),
+            (old, Setting::Notify, false, Polls),
+        ] {
+            let mut watch = NotifyWatch {
+                is_forced,
+                level: Some(level),
+                ..NotifyWatch::default()
+            };
+            assert_eq!(watch.following(false), None);
+            watch.settings = Some(VolumeSettings::default().with(setting, true));
+            assert_eq!(watch.following(false), Some(expected), "{setting:?}");
+            assert_eq!(watch.following(true), Some(Off));
+        }
+    }
 }

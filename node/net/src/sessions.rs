@@ -66,6 +66,12 @@ impl Sessions {
         }
     }
 
+    /// Whether there is a route to the session's mount.
+    #[must_use]
+    pub fn reaches(&self, session: SessionId) -> bool {
+        self.0.lock().contains_key(&session)
+    }
+
     /// The machine ID of a session's mount, if known. `here` is that of this process.
     #[must_use]
     pub fn machine_of(&self, session: SessionId, here: Option<u128>) -> Option<u128> {

@@ -14,6 +14,7 @@ mod bulk_writes;
 mod chunk_reads;
 mod disk_space;
 mod first_commit;
+mod followers;
 mod load;
 mod reads;
 mod session_gate;
@@ -58,6 +59,7 @@ use polyfs_schema::time::Instant;
 pub(crate) use self::all_of::AllOf;
 use self::bulk_writes::BulkWrites;
 use self::first_commit::FirstCommit;
+use self::followers::Followers;
 use self::load::Load;
 use self::reads::Reads;
 use self::session_gate::SessionGate;
@@ -194,6 +196,7 @@ impl<R: Runtime> Group<R> {
             inbox: inbox.clone(),
             leading: None,
             first_commit: None,
+            followers: Followers::default(),
             gate: Arc::clone(&gate),
             term: 0,
             led_since: Instant::default(),
@@ -350,6 +353,7 @@ struct Driver<R: Runtime> {
     leading: Option<Box<dyn Leading>>,
     /// Set while the replica leads, and has yet to apply an entry of its term.
     first_commit: Option<FirstCommit>,
+    followers: Followers,
     gate: Arc<SessionGate>,
     /// The term of `leading`. `led_since` is when it last started or woke.
     term: u64,
@@ -562,7 +566,8 @@ impl<R: Runtime> Driver<R> {
 
     /// A dormant mount sends no lease frames, so it would not notice that a new leader waits for it.
     fn announce_leader_change(&self) {
-        for session in self.leading.iter().flat_map(|it| it.admitted_sessions()) {
+        let admitted = self.leading.iter().flat_map(|it| it.admitted_sessions());
+        for session in self.followers.and(admitted) {
             self.sessions
                 .announce_leader_change(session, self.links.me().node);
         }
@@ -633,6 +638,7 @@ impl<R: Runtime> Driver<R> {
 
     /// The leader's input for a request, unless that is refused or waits for the ended sessions.
     fn start(&mut self, pending: PendingRequest, fetched: &mut Vec<Fetched>) -> Option<Input> {
+        self.followers.note(&self.sessions, &pending.request);
         let pending = session_gate::pass(self, pending)?;
         let pending = first_commit::pass(self, pending)?;
         let write = bulk_writes::write_of(&pending);

@@ -23,13 +23,8 @@ exercise() {
     --limit-space "$quota 8KiB" --restore-space "$quota none" "${options[@]}"
 }
 
-# Tests the events, and then runs the exerciser beside them.
 notify() {
-  local set=(/polyfs volume set default --waypoint "$waypoint") failed=0
-  "${set[@]}" --notify || return
-  (cd /tmp && python3 /scripts/notifications.py /polyfs - mounted) || failed=1
-  [ ! -x /polyfs-jepsen ] || exercise || failed=1
-  "${set[@]}" --notify=false && return "$failed"
+  (cd /tmp && python3 /scripts/notifications.py /polyfs - mounted)
 }
 
 run() {

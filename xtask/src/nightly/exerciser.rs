@@ -13,19 +13,10 @@ const RUN_TIME: Duration = Duration::from_secs(300);
 /// More than one run can use.
 const SEEDS_PER_RUN: u64 = 1000;
 
-/// Each item is named after its first seed. Every other one mounts with `--notify`.
+/// Each item is named after its first seed.
 pub(super) fn open(setup: Setup<'_>) -> Suite<'_> {
     let seeds = (0..RUNS).map(|run| setup.first_seed.wrapping_add(run * SEEDS_PER_RUN));
-    let arguments = |seed: &str| {
-        let notifies = seed
-            .parse()
-            .is_ok_and(|it: u64| it / SEEDS_PER_RUN % 2 == 1);
-        let flag = if notifies { " --notify" } else { "" };
-        format!(
-            "exercise --seconds {} --seed {seed}{flag}",
-            RUN_TIME.as_secs()
-        )
-    };
+    let arguments = |seed: &str| format!("exercise --seconds {} --seed {seed}", RUN_TIME.as_secs());
     let replay = move |seed: &str| {
         let flag = setup.binary_flag();
         format!("cargo run -p polyfs-jepsen -- {}{flag}", arguments(seed))

@@ -10,8 +10,9 @@ use polyfs_schema::volume::{MountTimeout, Setting, SettingChoices, VolumeError, 
 use crate::cluster::ClusterAccess;
 
 /// Each setting, with its flag and the feature level that it needs.
-const SETTINGS: [(Setting, &str, Level); 5] = [
+const SETTINGS: [(Setting, &str, Level); 6] = [
     (Setting::Notify, "--notify", Level::NOTIFICATIONS),
+    (Setting::NoNotify, "--notify=false", Level::BATCHES),
     (
         Setting::DeferredMetadata,
         "--metadata deferred",

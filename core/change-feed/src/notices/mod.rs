@@ -2,8 +2,11 @@
 //!
 //! The logs are the queue: a [`Follower`] reads more only when its driver has dealt with the previous notices.
 
+mod closes;
+mod index;
 mod names;
 mod pairing;
+mod scan;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +16,7 @@ use alloc::vec::Vec;
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::feed::{
-    CLOSE_QUESTIONS_MAX, ChangeRecord, FeedQuery, FeedQueryKind, FeedReply, Link, LoggedChange,
-    Writer,
+    ChangeRecord, FeedQuery, FeedQueryKind, FeedReply, Link, LoggedChange, News, Writer,
 };
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::place::{Ino, Place};
@@ -22,23 +24,36 @@ use polyfs_schema::records::key;
 use polyfs_schema::stamp::time_of;
 use polyfs_schema::time::Timestamp;
 
-pub use self::names::{NAMES_MAX, Names};
+use self::closes::{Closes, Questions};
+use self::index::Index;
+pub use self::names::Names;
+use self::scan::Scan;
 
 /// A round ends at about this many changes, even if the logs have more.
-const CHANGES_MAX: usize = 10_000;
-/// The halves of a rename can be logged in two regions. A round reads the logs again, so often at most, to find both.
+const CHANGES_MAX: usize = 4000;
+/// The halves of a rename can be logged in two regions. A round takes further news, so often at most, to find both.
 const REREADS_MAX: u32 = 2;
-/// The most files whose close is awaited.
-const OPEN_MAX: usize = 16 << 10;
 
 /// For the first place of each region, the stamp of the last change that was read there.
 pub type Positions = SortedMap<Place, Timestamp>;
 
+/// The session and stamp of a record after which a close is due.
+type Write = (SessionId, Timestamp);
+
+/// What a follower must know of its mount.
+pub trait Kernel {
+    /// Whether the kernel has the inode. It has every inode that a program watches.
+    fn holds(&self, ino: Ino) -> bool;
+    /// The directories that the kernel has got since the last call, the root included.
+    fn take_directories(&self) -> Vec<Ino>;
+    /// Whether the session is the mount's, whose changes have raised their events already.
+    fn is_own(&self, session: SessionId) -> bool;
+}
+
 /// What happened to an inode that still has a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Touch {
-    /// It is a new file, which may have been written before it was logged.
+    /// It has a new name. If that is its only one, it may have been written before it was logged.
     Filled,
     /// Its content has changed, or may have.
     Modified,
@@ -46,11 +61,12 @@ pub enum Touch {
     Attributes,
     /// The mount that wrote it has closed it.
     Closed,
+    /// As [`Self::Closed`], after [`Self::Filled`] alone.
+    ClosedIfNew,
 }
 
 /// A change by another mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notice {
     /// An entry was added.
     Created(Link),
@@ -60,118 +76,177 @@ pub enum Notice {
     Moved(Link, Link),
     /// An entry was removed, and its name given to another inode.
     Displaced(Link),
-    /// An inode has changed. [`Names`] has its current names.
-    Touched(Ino, Touch),
+    /// An inode has changed. [`Names`] has its entries in the directories that the kernel holds.
+    Touched(Ino, FileKind, Touch),
 }
 
 #[derive(Debug)]
 enum Stage {
     /// Starts the logs from this place on.
     Starting(Place),
-    /// Loads the names from this key on.
-    Indexing(Vec<u8>),
-    /// Asks these regions which files are closed. It precedes the reading, so that a close follows its file's last change.
-    Asking(SortedMap<Place, Vec<(Writer, u64)>>),
+    /// No round is running.
+    Idle,
+    /// Asks which files are closed. It precedes the reading, so that a close follows its file's last change.
+    Asking(Questions),
     /// Has yet to read these regions.
     Reading(SortedSet<Place>),
+    /// Reads a page of the held directories, whose entries all get an event.
+    Refreshing,
+    /// Finds the names and paths that the notices need.
+    Searching,
     /// The round is over, and its notices have not been taken.
     Done,
 }
 
-/// Follows one volume for one mount. Its driver sends [`Self::requests`] until there are none, calls
-/// [`Self::take_notices`], pauses, and repeats.
+/// Follows one volume for one mount. Its driver calls [`Self::begin_round`], serves [`Self::requests`] and
+/// [`Self::orphans`] until there are none, and calls [`Self::take_notices`]. While [`Self::is_idle`], it waits for news.
 #[derive(Debug)]
 pub struct Follower {
-    volume: VolumeId,
+    /// The volume, or its mount log.
+    log: VolumeId,
     /// The root of the mount.
     root: Ino,
     stage: Stage,
     read: Positions,
+    /// The regions whose logs may have grown.
+    unread: SortedSet<Place>,
     /// Each with a key that sorts by time and keeps the order of each log, and with its stamp.
     changes: Vec<(Timestamp, Timestamp, ChangeRecord)>,
     last_keys: Positions,
     rereads: u32,
-    has_new_names: bool,
-    names: Names,
-    /// The names from before a gap in the logs.
-    former: Option<Names>,
-    /// Changes were missed, so every cached inode gets an event.
+    /// The last round has left records in a log.
+    has_backlog: bool,
+    index: Index,
+    /// Changes were missed, so every entry of a held directory gets an event.
     needs_refresh: bool,
-    is_current: bool,
-    /// The changed files that are not known to be closed, each with its writer and the number of the question.
-    open: SortedMap<Ino, (SessionId, u64)>,
-    last_asked: Ino,
-    closed: Vec<Ino>,
+    refresh: Scan,
+    closes: Closes,
+    notices: Vec<Notice>,
+    touched: SortedMap<(Ino, Touch), (FileKind, Option<Write>)>,
 }
 
 impl Follower {
-    /// Resumes at `positions`, or starts at the present if there are none.
+    /// Resumes at `positions`, or starts at the present if there are none. Only a [mount log](VolumeId::mount_log) has news.
     #[must_use]
-    pub fn new(volume: VolumeId, root: Ino, positions: Positions) -> Self {
+    pub fn new(log: VolumeId, root: Ino, positions: Positions) -> Self {
         Self {
-            volume,
+            log,
             root,
             stage: match positions.contains_key(&Place(0)) {
-                true => Stage::Indexing(Vec::new()),
+                true => Stage::Idle,
                 false => Stage::Starting(Place(0)),
             },
+            unread: positions.keys().copied().collect(),
             read: positions,
             changes: Vec::new(),
             last_keys: Positions::new(),
             rereads: 0,
-            has_new_names: false,
-            names: Names::default(),
-            former: None,
+            has_backlog: false,
+            index: Index::default(),
             needs_refresh: false,
-            is_current: false,
-            open: SortedMap::new(),
-            last_asked: Ino(0),
-            closed: Vec::new(),
+            refresh: Scan::default(),
+            closes: Closes::default(),
+            notices: Vec::new(),
+            touched: SortedMap::new(),
         }
     }
 
-    /// The volume's names after the notices that were taken.
+    /// The log that it follows.
+    #[must_use]
+    pub const fn log(&self) -> VolumeId {
+        self.log
+    }
+
+    /// Continues in the volume's other log, whose stamps come from the same clocks. Call it between rounds.
+    pub fn switch_log(&mut self, log: VolumeId) {
+        self.log = log;
+        self.on_news(News::Unknown);
+    }
+
+    /// Reports that the kernel holds directories that [`Kernel::take_directories`] does not return.
+    pub const fn expect_unknown_directories(&mut self) {
+        self.index.has_unknown_dirs = true;
+    }
+
+    /// The names that the latest notices need.
     #[must_use]
     pub const fn names(&self) -> &Names {
-        &self.names
+        &self.index.names
+    }
+
+    /// Bounds the memory for names. Call it when no notice waits to be raised.
+    pub fn trim(&mut self, kernel: &dyn Kernel) {
+        self.index.trim(kernel);
     }
 
     /// Where another follower must resume once the notices that were taken have been raised. It is `None` during a
     /// round, and while a refresh is due, which that follower would not know.
     #[must_use]
     pub fn positions(&self) -> Option<&Positions> {
-        let is_settled = !matches!(self.stage, Stage::Starting(_)) && self.changes.is_empty();
-        (is_settled && !self.needs_refresh).then_some(&self.read)
+        (matches!(self.stage, Stage::Idle) && !self.is_refreshing()).then_some(&self.read)
     }
 
-    /// Whether the last round reached the end of all logs.
+    fn is_refreshing(&self) -> bool {
+        self.needs_refresh || self.refresh.next().is_some()
+    }
+
+    /// Whether the last round reached the end of the logs, and of a refresh.
     #[must_use]
-    pub const fn is_current(&self) -> bool {
-        self.is_current
+    pub fn is_current(&self) -> bool {
+        !self.has_backlog && !self.is_refreshing()
     }
 
-    /// Reports that events were missed. Once the logs are read, every cached inode gets one.
+    /// Whether only news can give another round something to do.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.positions().is_some() && self.unread.is_empty() && !self.closes.is_due()
+    }
+
+    /// Reports that events were missed. Once the logs are read, every entry of a held directory gets one.
     pub const fn refresh(&mut self) {
         self.needs_refresh = true;
+    }
+
+    /// Takes a leader's news, at any time.
+    pub fn on_news(&mut self, news: News) {
+        match news {
+            News::Records(place) if self.read.contains_key(&place) => _ = self.unread.insert(place),
+            News::Closed(ino) => self.closes.ask_again(ino),
+            News::Records(_) | News::Unknown => {
+                self.unread.extend(self.read.keys().copied());
+                self.closes.ask_all_again();
+            }
+        }
+    }
+
+    /// Begins a round, unless one is running.
+    pub fn begin_round(&mut self, kernel: &dyn Kernel) {
+        if matches!(self.stage, Stage::Idle) {
+            self.has_backlog = false;
+            self.stage = Stage::Asking(self.closes.take_questions(&self.read));
+            self.advance(kernel);
+        }
     }
 
     /// The requests that await a reply. They may be sent in parallel, and repeated.
     #[must_use]
     pub fn requests(&self) -> Vec<FeedQuery> {
         let query = |place, kind| FeedQuery {
-            volume: self.volume,
+            volume: self.log,
             place,
             kind,
         };
+        let page = |from: &Vec<u8>| FeedQuery {
+            volume: self.log.logged_volume(),
+            place: key::place_of(from).unwrap_or(Place(0)),
+            kind: FeedQueryKind::Links(from.clone()),
+        };
         match &self.stage {
             Stage::Starting(place) => vec![query(*place, FeedQueryKind::Start)],
-            Stage::Indexing(from) => {
-                let place = key::place_of(from).unwrap_or(Place(0));
-                vec![query(place, FeedQueryKind::Links(from.clone()))]
-            }
             Stage::Asking(questions) => {
                 let ask = |(place, of): (&Place, &Vec<_>)| {
-                    query(*place, FeedQueryKind::Closed(of.clone()))
+                    let next = of[closes::next_request(of)..].to_vec();
+                    query(*place, FeedQueryKind::Closed(next))
                 };
                 questions.iter().map(ask).collect()
             }
@@ -179,44 +254,90 @@ impl Follower {
                 let read = |place: &Place| query(*place, FeedQueryKind::Records(self.read[place]));
                 regions.iter().map(read).collect()
             }
-            Stage::Done => Vec::new(),
+            Stage::Refreshing => Vec::from_iter(self.refresh.next().map(page)),
+            Stage::Searching if self.index.orphans().next().is_none() => {
+                Vec::from_iter(self.index.next_page().map(page))
+            }
+            Stage::Searching | Stage::Idle | Stage::Done => Vec::new(),
         }
+    }
+
+    /// The directories that await [`Self::on_parents`].
+    #[must_use]
+    pub fn orphans(&self) -> Vec<Ino> {
+        self.index.orphans().collect()
+    }
+
+    /// Takes directories with their parents, or with `None` if they no longer exist.
+    pub fn on_parents(&mut self, parents: &[(Ino, Option<Ino>)], kernel: &dyn Kernel) {
+        for (dir, parent) in parents {
+            self.index.on_parent(*dir, *parent);
+        }
+        self.advance(kernel);
     }
 
     /// Takes the reply to a request. Duplicates are ignored.
-    pub fn on_reply(&mut self, request: &FeedQuery, reply: FeedReply) {
+    pub fn on_reply(&mut self, request: &FeedQuery, reply: FeedReply, kernel: &dyn Kernel) {
         if !self.requests().contains(request) {
             return;
         }
+        let place = request.place;
         match (&mut self.stage, reply) {
             (Stage::Starting(_), FeedReply::Started { last, next }) => {
-                self.read.insert(request.place, last);
-                self.stage = next.map_or(Stage::Indexing(Vec::new()), Stage::Starting);
-            }
-            (Stage::Indexing(_), FeedReply::Links { links, next, .. }) => {
-                links.iter().for_each(|link| self.names.insert(link));
-                self.stage = next.map_or_else(|| self.reading(), Stage::Indexing);
+                self.read.insert(place, last);
+                self.unread.insert(place);
+                self.stage = next.map_or(Stage::Asking(Questions::new()), Stage::Starting);
             }
             (Stage::Asking(questions), FeedReply::Closed(closed)) => {
-                questions.remove(&request.place);
-                let is_done = questions.is_empty();
-                let awaited = closed
-                    .iter()
-                    .filter(|it| self.open.remove(&it.ino).is_some());
-                self.closed.extend(awaited.map(|it| it.ino));
-                if is_done {
-                    self.stage = self.reading();
+                let asked = questions.get_mut(&place).expect("it has a request");
+                asked.truncate(closes::next_request(asked));
+                if asked.is_empty() {
+                    questions.remove(&place);
+                }
+                for Writer { ino, .. } in closed {
+                    if let Some(how) = self.closes.remove(ino) {
+                        self.touched.insert((ino, how), (FileKind::Regular, None));
+                        self.unread.insert(place);
+                    }
                 }
             }
             (Stage::Reading(_), FeedReply::Records { records, is_last }) => {
-                self.on_records(request.place, records, is_last);
+                self.on_records(place, records, is_last);
+            }
+            (Stage::Refreshing, FeedReply::Links { links, next, .. }) => {
+                self.refresh.advance(next);
+                self.add_refresh(&links, kernel);
+                self.begin_search(kernel);
+            }
+            (Stage::Searching, FeedReply::Links { links, next, .. }) => {
+                self.index.on_page(&links, next, kernel);
             }
             (_, _) => self.restart(),
         }
+        self.advance(kernel);
     }
 
-    fn reading(&self) -> Stage {
-        Stage::Reading(self.read.keys().copied().collect())
+    /// Leaves each stage that awaits nothing.
+    fn advance(&mut self, kernel: &dyn Kernel) {
+        if matches!(&self.stage, Stage::Asking(questions) if questions.is_empty()) {
+            self.stage = Stage::Reading(core::mem::take(&mut self.unread));
+        }
+        if matches!(&self.stage, Stage::Reading(regions) if regions.is_empty()) {
+            self.rereads += 1;
+            let may_be_half = self.read.len() > 1 && (1..CHANGES_MAX).contains(&self.changes.len());
+            if may_be_half && self.rereads <= REREADS_MAX && !self.unread.is_empty() {
+                self.stage = Stage::Reading(core::mem::take(&mut self.unread));
+                return;
+            }
+            self.end_reading(kernel);
+        }
+        if matches!(self.stage, Stage::Searching)
+            && self.index.next_page().is_none()
+            && self.index.orphans().next().is_none()
+            && self.index.find_paths(self.root, &self.directories(kernel))
+        {
+            self.stage = Stage::Done;
+        }
     }
 
     fn on_records(&mut self, place: Place, records: Vec<(Timestamp, ChangeRecord)>, is_last: bool) {
@@ -232,168 +353,155 @@ impl Follower {
                 self.read.extend(children.iter().map(|it| (*it, stamp)));
                 self.last_keys.extend(children.iter().map(|it| (*it, key)));
                 regions.extend(children);
+                self.closes.ask_all_again();
             }
-            self.has_new_names |= matches!(
-                record.change,
-                LoggedChange::Linked(_) | LoggedChange::Unlinked(_)
-            );
             self.changes.push((key, stamp, record));
         }
-        self.is_current = self.changes.len() < CHANGES_MAX;
-        if is_last || !self.is_current {
+        if is_last || self.changes.len() >= CHANGES_MAX {
             regions.remove(&place);
-        }
-        if regions.is_empty() {
-            let may_be_half = core::mem::take(&mut self.has_new_names) && self.read.len() > 1;
-            self.rereads += 1;
-            self.stage = match may_be_half && self.is_current && self.rereads <= REREADS_MAX {
-                true => self.reading(),
-                false => Stage::Done,
-            };
+            self.unread.extend((!is_last).then_some(place));
+            self.has_backlog |= !is_last;
         }
     }
 
-    /// A log has a gap. The names are loaded again, and compared with the present ones.
+    /// A log has a gap.
     fn restart(&mut self) {
-        let names = core::mem::take(&mut self.names);
+        self.index.reset();
         *self = Self {
-            former: self.former.take().or(Some(names)),
             needs_refresh: true,
-            open: core::mem::take(&mut self.open),
-            ..Self::new(self.volume, self.root, Positions::new())
+            index: core::mem::take(&mut self.index),
+            closes: core::mem::take(&mut self.closes),
+            touched: core::mem::take(&mut self.touched),
+            ..Self::new(self.log, self.root, Positions::new())
         };
     }
 
-    /// Ends a round, and begins the next. It returns the changes that concern an inode in the kernel's cache, except
-    /// those of the mount's own sessions: first those of names, in order.
-    pub fn take_notices(
-        &mut self,
-        is_cached: &dyn Fn(Ino) -> bool,
-        is_own: &dyn Fn(SessionId) -> bool,
-    ) -> Vec<Notice> {
+    /// Keeps the changes of other mounts that may concern an inode in the kernel's cache.
+    fn end_reading(&mut self, kernel: &dyn Kernel) {
         let mut changes = core::mem::take(&mut self.changes);
         changes.compact_sort_by_key(|(key, ..)| *key);
         (self.last_keys, self.rereads) = (Positions::new(), 0);
         for (.., record) in &changes {
-            match &record.change {
-                LoggedChange::Linked(link) => self.names.insert(link),
-                LoggedChange::Unlinked(link) | LoggedChange::Displaced(link) => {
-                    self.names.remove(link)
-                }
-                LoggedChange::Content(_)
-                | LoggedChange::Attributes(..)
-                | LoggedChange::Split(_) => {}
+            if let LoggedChange::Linked(link) = &record.change {
+                self.index.on_linked(link);
+            } else if let LoggedChange::Unlinked(link) | LoggedChange::Displaced(link) =
+                &record.change
+            {
+                self.index.names.remove(link);
             }
         }
-        changes.retain(|(.., record)| !record.session.is_some_and(is_own));
-        let is_relevant = |link: &Link| is_cached(link.dir) || is_cached(link.child);
-        let (mut notices, mut touched) = (Vec::new(), SortedSet::new());
+        changes.retain(|(.., record)| !record.session.is_some_and(|it| kernel.is_own(it)));
+        let writer = |(_, stamp, record): &(_, Timestamp, ChangeRecord)| {
+            record.session.map(|session| (session, *stamp))
+        };
+        let is_relevant = |link: &Link| kernel.holds(link.dir) || kernel.holds(link.child);
         for (index, notice) in pairing::name_changes(changes.iter().map(|it| &it.2.change)) {
-            let is_wanted = match &notice {
-                Notice::Moved(from, to) => is_relevant(from) || is_cached(to.dir),
-                Notice::Created(link) | Notice::Deleted(link) | Notice::Displaced(link) => {
-                    is_relevant(link)
-                }
-                Notice::Touched(..) => false,
-            };
-            // A further name for a file is not written.
             if let Notice::Created(link) = &notice
                 && link.kind == FileKind::Regular
-                && self.names.of(link.child).count() == 1
+                && kernel.holds(link.dir)
             {
-                self.touch(
-                    &mut touched,
-                    (link.child, Touch::Filled),
-                    &changes[index],
-                    is_cached,
-                );
+                let filled = (link.kind, writer(&changes[index]));
+                self.touched.insert((link.child, Touch::Filled), filled);
             }
-            notices.extend(is_wanted.then_some(notice));
+            let is_wanted = match &notice {
+                Notice::Moved(from, to) => is_relevant(from) || kernel.holds(to.dir),
+                Notice::Created(link) => kernel.holds(link.dir),
+                Notice::Deleted(link) => is_relevant(link),
+                Notice::Displaced(link) => kernel.holds(link.child),
+                Notice::Touched(..) => false,
+            };
+            self.notices.extend(is_wanted.then_some(notice));
         }
         for change in &changes {
             if let LoggedChange::Content(ino) = change.2.change {
-                self.touch(&mut touched, (ino, Touch::Modified), change, is_cached);
-            } else if let LoggedChange::Attributes(ino, _) = change.2.change {
-                self.touch(&mut touched, (ino, Touch::Attributes), change, is_cached);
+                let modified = self.touched.entry((ino, Touch::Modified));
+                let modified = modified.or_insert((FileKind::Regular, None));
+                modified.1 = writer(change).or(modified.1);
+            } else if let LoggedChange::Attributes(ino, kind) = change.2.change {
+                self.touched.insert((ino, Touch::Attributes), (kind, None));
             }
         }
-        if self.is_current && core::mem::take(&mut self.needs_refresh) {
-            self.add_refresh(&mut notices, &mut touched, is_cached);
+        if core::mem::take(&mut self.needs_refresh) {
+            self.refresh = self.index.held(kernel);
+            let root = (self.root, Touch::Attributes);
+            self.touched.insert(root, (FileKind::Directory, None));
         }
-        touched.extend(self.closed.drain(..).map(|ino| (ino, Touch::Closed)));
-        let is_covered = |(ino, how): &&(Ino, Touch)| {
-            *how == Touch::Filled && touched.contains(&(*ino, Touch::Modified))
-        };
-        let touches = touched.iter().filter(|it| !is_covered(it));
-        notices.extend(touches.map(|(ino, how)| Notice::Touched(*ino, *how)));
-        self.stage = self.asking().unwrap_or_else(|| self.reading());
+        match self.refresh.next() {
+            Some(_) => self.stage = Stage::Refreshing,
+            None => self.begin_search(kernel),
+        }
+    }
+
+    fn add_refresh(&mut self, links: &[Link], kernel: &dyn Kernel) {
+        for link in links {
+            if kernel.holds(link.dir) || kernel.holds(link.child) {
+                let how = match link.kind == FileKind::Regular {
+                    true => Touch::Modified,
+                    false => Touch::Attributes,
+                };
+                let touch = self.touched.entry((link.child, how));
+                touch.or_insert((link.kind, None));
+            }
+        }
+    }
+
+    fn begin_search(&mut self, kernel: &dyn Kernel) {
+        let inos = self.touched.keys().map(|it| it.0);
+        let inos = inos.filter(|it| *it != self.root).collect();
+        self.index.find(&inos, kernel);
+        self.stage = Stage::Searching;
+    }
+
+    /// The directories whose paths the notices need.
+    fn directories(&self, kernel: &dyn Kernel) -> SortedSet<Ino> {
+        let (mut dirs, mut moved) = (SortedSet::new(), Vec::new());
+        for notice in &self.notices {
+            match notice {
+                Notice::Created(link) | Notice::Deleted(link) => _ = dirs.insert(link.dir),
+                Notice::Moved(from, to) => {
+                    dirs.extend([from.dir, to.dir]);
+                    if from.kind == FileKind::Directory && kernel.holds(from.child) {
+                        moved.extend([from.dir, from.child]);
+                    }
+                }
+                Notice::Displaced(_) | Notice::Touched(..) => {}
+            }
+        }
+        for (&(ino, _), (kind, _)) in self.touched.iter() {
+            dirs.extend(self.index.names.of(ino).map(|it| it.dir));
+            dirs.extend((*kind == FileKind::Directory).then_some(ino));
+        }
+        dirs.retain(|dir| kernel.holds(*dir));
+        dirs.extend(moved);
+        dirs
+    }
+
+    /// Ends a round. It returns the changes that concern an inode in the kernel's cache, except those of the mount's own
+    /// sessions: first those of names, in order.
+    pub fn take_notices(&mut self, kernel: &dyn Kernel) -> Vec<Notice> {
+        if !matches!(self.stage, Stage::Done) {
+            return Vec::new();
+        }
+        self.stage = Stage::Idle;
+        let (mut notices, touched) = (
+            core::mem::take(&mut self.notices),
+            core::mem::take(&mut self.touched),
+        );
+        for (&(ino, how), &(kind, writer)) in touched.iter() {
+            let is_covered = how == Touch::Filled && touched.contains_key(&(ino, Touch::Modified));
+            let is_in_held_dir = || self.names().of(ino).any(|it| kernel.holds(it.dir));
+            if !is_in_held_dir() && !kernel.holds(ino) {
+                continue;
+            }
+            notices.extend((!is_covered).then_some(Notice::Touched(ino, kind, how)));
+            if let Some((session, stamp)) = writer {
+                let close = match how == Touch::Filled {
+                    true => Touch::ClosedIfNew,
+                    false => Touch::Closed,
+                };
+                self.closes.add(Writer { ino, session }, stamp, close);
+            }
+        }
         notices
-    }
-
-    /// Adds an event for an inode if the kernel may watch it, and awaits its close if it was written.
-    fn touch(
-        &mut self,
-        touched: &mut SortedSet<(Ino, Touch)>,
-        (ino, how): (Ino, Touch),
-        (_, stamp, record): &(Timestamp, Timestamp, ChangeRecord),
-        is_cached: &dyn Fn(Ino) -> bool,
-    ) {
-        if !is_cached(ino) && !self.names.of(ino).any(|it| is_cached(it.dir)) {
-            return;
-        }
-        touched.insert((ino, how));
-        if let Some(session) = record.session.filter(|_| how != Touch::Attributes) {
-            if self.open.len() >= OPEN_MAX {
-                self.open.pop_first();
-            }
-            // Mounts that have read the same record ask the same question, and share the answer.
-            let question = stamp.seconds.cast_unsigned() << 30 ^ u64::from(stamp.nanos);
-            self.open.insert(ino, (session, question));
-        }
-    }
-
-    fn add_refresh(
-        &mut self,
-        notices: &mut Vec<Notice>,
-        touched: &mut SortedSet<(Ino, Touch)>,
-        is_cached: &dyn Fn(Ino) -> bool,
-    ) {
-        let is_relevant = |link: &Link| is_cached(link.dir) || is_cached(link.child);
-        let is_complete = |it: &Names| !it.is_incomplete() && !self.names.is_incomplete();
-        if let Some(former) = self.former.take().filter(is_complete) {
-            let deleted = former.all().filter(|it| !self.names.contains(it));
-            notices.extend(deleted.filter(is_relevant).map(Notice::Deleted));
-            let created = self.names.all().filter(|it| !former.contains(it));
-            notices.extend(created.filter(is_relevant).map(Notice::Created));
-        }
-        touched.insert((self.root, Touch::Attributes));
-        touched.extend(self.names.all().filter(is_relevant).map(|link| {
-            let is_file = link.kind == FileKind::Regular;
-            (
-                link.child,
-                if is_file {
-                    Touch::Modified
-                } else {
-                    Touch::Attributes
-                },
-            )
-        }));
-    }
-
-    /// The next questions about open files, which take turns.
-    fn asking(&mut self) -> Option<Stage> {
-        let later = self.open.range(Ino(self.last_asked.0 + 1)..);
-        let all = later.chain(self.open.range(..=self.last_asked));
-        let mut questions = SortedMap::<Place, Vec<_>>::new();
-        for (&ino, &(session, question)) in all.take(CLOSE_QUESTIONS_MAX) {
-            let (region, _) = self.read.range(..=ino.place()).next_back()?;
-            let writer = Writer { ino, session };
-            questions
-                .entry(*region)
-                .or_default()
-                .push((writer, question));
-            self.last_asked = ino;
-        }
-        (!questions.is_empty()).then_some(Stage::Asking(questions))
     }
 }

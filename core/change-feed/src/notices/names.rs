@@ -1,4 +1,4 @@
-//! The names of a volume's inodes, in bounded memory.
+//! A bounded cache of the names that recent events have needed.
 
 use alloc::vec::Vec;
 
@@ -7,20 +7,24 @@ use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::feed::Link;
 use polyfs_schema::place::Ino;
 
-/// Beyond this many names, only directories are added, up to twice as many.
-pub const NAMES_MAX: usize = 1_000_000;
 /// A longer chain of parents is a cycle, from a move that is half logged.
 const DEPTH_MAX: usize = 4096;
 
-/// Each inode's directory entries.
+/// How a name became known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Log,
+    Scan,
+}
+
+/// Some directory entries of some inodes.
 #[derive(Debug, Default)]
 pub struct Names {
     /// By inode, directory and name.
-    links: SortedMap<(Ino, Ino, Name), FileKind>,
-    is_incomplete: bool,
+    links: SortedMap<(Ino, Ino, Name), (FileKind, Source)>,
 }
 
-fn to_link(((child, dir, name), kind): (&(Ino, Ino, Name), &FileKind)) -> Link {
+fn to_link(((child, dir, name), (kind, _)): (&(Ino, Ino, Name), &(FileKind, Source))) -> Link {
     Link {
         dir: *dir,
         name: name.clone(),
@@ -34,12 +38,9 @@ fn key(link: &Link) -> (Ino, Ino, Name) {
 }
 
 impl Names {
-    pub(super) fn insert(&mut self, link: &Link) {
-        let limit = NAMES_MAX * (1 + usize::from(link.kind == FileKind::Directory));
-        if self.links.len() < limit {
-            self.links.insert(key(link), link.kind);
-        } else {
-            self.is_incomplete = true;
+    pub(super) fn insert(&mut self, link: &Link, source: Source) {
+        if source == Source::Log || !self.links.contains_key(&key(link)) {
+            self.links.insert(key(link), (link.kind, source));
         }
     }
 
@@ -47,36 +48,35 @@ impl Names {
         self.links.remove(&key(link));
     }
 
-    pub(super) fn contains(&self, link: &Link) -> bool {
-        self.links.contains_key(&key(link))
+    pub(super) fn len(&self) -> usize {
+        self.links.len()
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = Link> {
-        self.links.iter().map(to_link)
+    /// The inode and directory of each entry that came from the log.
+    pub(super) fn unscanned(&self) -> impl Iterator<Item = (Ino, Ino)> {
+        let logged = self.links.iter().filter(|(_, it)| it.1 == Source::Log);
+        logged.map(|((child, dir, _), _)| (*child, *dir))
     }
 
-    /// Whether names were left out, because the volume has too many.
-    #[must_use]
-    pub const fn is_incomplete(&self) -> bool {
-        self.is_incomplete
-    }
-
-    /// The entries that name an inode.
+    /// The known entries that name an inode.
     pub fn of(&self, ino: Ino) -> impl Iterator<Item = Link> {
         let from = self.links.range((ino, Ino(0), Name::new())..);
         from.take_while(move |(key, _)| key.0 == ino).map(to_link)
     }
 
-    /// The names that lead from `root` to a directory, unless it lies outside.
-    #[must_use]
-    pub fn path(&self, root: Ino, mut dir: Ino) -> Option<Vec<Name>> {
+    /// The names that lead from `root` to a directory.
+    ///
+    /// # Errors
+    /// The directory at which the known names end, which for a directory outside `root` is the volume's root.
+    pub fn path(&self, root: Ino, mut dir: Ino) -> Result<Vec<Name>, Ino> {
         let mut path = Vec::new();
         while dir != root {
-            let link = self.of(dir).next().filter(|_| path.len() < DEPTH_MAX)?;
+            let link = self.of(dir).next().filter(|_| path.len() < DEPTH_MAX);
+            let link = link.ok_or(dir)?;
             path.push(link.name);
             dir = link.dir;
         }
         path.reverse();
-        Some(path)
+        Ok(path)
     }
 }

@@ -104,6 +104,8 @@ pub(super) struct FileState {
     pub(super) writers: u32,
     /// Its content was truncated away, and its writers have not all closed it yet.
     pub(super) rewritten: bool,
+    /// The response to the leader's latest question about writers, which is due when the last has closed the file.
+    pub(super) close_report: Option<polyfs_schema::request::LeaseDone>,
     pub(super) lease: LeaseState,
     pub(super) content: Content,
     pub(super) pages: Pages,
@@ -132,6 +134,16 @@ pub(super) struct FileState {
 }
 
 impl FileState {
+    /// Whether a handle may write, or writes are uncommitted.
+    pub(super) fn is_being_written(&self) -> bool {
+        self.writers > 0 || self.has_bytes() || self.tail.is_open()
+    }
+
+    pub(super) fn take_close_report(&mut self) -> Option<polyfs_schema::request::LeaseDone> {
+        let is_due = self.close_report.is_some() && !self.is_being_written();
+        self.close_report.take_if(|_| is_due)
+    }
+
     pub(super) fn opened(&mut self, flags: OpenFlags) {
         self.opens += 1;
         self.writers += u32::from(flags.write);

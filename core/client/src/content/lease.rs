@@ -161,6 +161,7 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
         | RecallKind::Locks
         | RecallKind::Directory
         | RecallKind::LockFreed
+        | RecallKind::News
         | RecallKind::Writers => {
             panic!("no content lease is concerned when a view or locks are recalled")
         }

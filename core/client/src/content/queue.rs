@@ -71,6 +71,9 @@ pub(crate) fn advance(cx: &mut ContentContext<'_>, ino: Ino) {
         lease::acquire(cx, ino, kind);
     }
     follow_up::advance(cx, ino);
+    if let Some(closed) = cx.files.file(ino).take_close_report() {
+        crate::requests::send::report_lease(&mut cx.request_context(), closed);
+    }
     forget_idle(cx, ino);
 }
 

@@ -140,10 +140,10 @@ fn on_unheld_recall(cx: &mut ContentContext<'_>, recall: Recall) {
 
 /// Tells another mount, through the leader, if this one has finished writing a file. That mount repeats its question.
 pub(crate) fn on_writers_query(cx: &mut ContentContext<'_>, recall: Recall) {
-    let file = cx.files.by_ino.get(&recall.ino);
-    if file.is_none_or(|file| file.writers == 0 && !file.has_bytes() && !file.tail.is_open()) {
-        let closed = LeaseDone::Closed(recall.ino, recall.serial, recall.round);
-        send::report_lease(&mut cx.request_context(), closed);
+    let closed = LeaseDone::Closed(recall.ino, recall.serial, recall.round);
+    match cx.files.by_ino.get_mut(&recall.ino) {
+        Some(file) if file.is_being_written() => file.close_report = Some(closed),
+        _ => send::report_lease(&mut cx.request_context(), closed),
     }
 }
 

@@ -185,7 +185,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         renewal,
         slot: pending.slot,
         seen: cx.metadata.hints.latest_time(),
-        aside: aside(cx.metadata, cx.regions, now, pending),
+        aside: aside(cx.metadata, cx.regions, cx.env, pending),
     };
     let request = Request {
         header,
@@ -233,11 +233,17 @@ fn follower_for(
 fn aside(
     metadata: &MetadataCache,
     regions: &RegionMap,
-    now: Instant,
+    env: &Env,
     pending: &PendingRequest,
 ) -> Aside {
+    let is_passive = |call| env.context(call).is_passive;
+    if matches!(pending.body, RequestBody::MetaQuery(_))
+        && pending.owner.call().is_some_and(is_passive)
+    {
+        return Aside::passive();
+    }
     if matches!(pending.owner, Owner::Task(..))
-        && metadata.is_uncacheable_listing(regions, now, &pending.body)
+        && metadata.is_uncacheable_listing(regions, env.now.mono, &pending.body)
         || matches!(pending.owner, Owner::Check(_))
     {
         return Aside::default();

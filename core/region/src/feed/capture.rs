@@ -141,6 +141,8 @@ impl Effects {
             .filter(|_| !planted!("feed_takeover_unlogged"))
         {
             marks::abandon_all(state, ino, now)?;
+            // A mount log has no marks, and the former writer may have overwritten chunks.
+            marks::log_fence(state, ino, now)?;
             // An abandoned directory lease may be older than the log, and its files unmarked.
             if !matches!(command.body, CommandBody::Meta(MetaOp::Takeover { .. }))
                 && marks::is_required(state, ino)?

@@ -1,4 +1,6 @@
-//! One volume's change log in one region: appending, reading, trimming and splitting.
+//! A volume's change logs in one region: appending, reading, trimming and splitting.
+//!
+//! A [mount log](VolumeId::mount_log) is stored like the log of another volume.
 
 use alloc::vec::Vec;
 
@@ -73,8 +75,13 @@ pub(super) fn start(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Res
     put_head(state, volume, &head)
 }
 
-/// Stops logging. The leader then trims all records.
+/// Stops both logs of a volume. The leader then trims all records.
 pub(crate) fn stop(state: &mut dyn Kv, volume: VolumeId) -> Result<(), KvError> {
+    stop_log(state, volume)?;
+    stop_log(state, volume.mount_log())
+}
+
+fn stop_log(state: &mut dyn Kv, volume: VolumeId) -> Result<(), KvError> {
     active(state, volume)?.map_or(Ok(()), |head| {
         put_head(
             state,
@@ -87,7 +94,7 @@ pub(crate) fn stop(state: &mut dyn Kv, volume: VolumeId) -> Result<(), KvError> 
     })
 }
 
-/// Appends a record if the log is on. A full log drops its oldest records, so a consumer never delays a writer.
+/// Appends a record to each log of the volume that is on. A full log drops its oldest records, so a consumer never delays a writer.
 pub(crate) fn append(
     state: &mut dyn Kv,
     volume: VolumeId,
@@ -99,6 +106,17 @@ pub(crate) fn append(
 
 /// As [`append`], for a change that `session` has made.
 pub(crate) fn append_by(
+    state: &mut dyn Kv,
+    volume: VolumeId,
+    now: Timestamp,
+    change: &LoggedChange,
+    session: SessionId,
+) -> Result<(), KvError> {
+    append_to(state, volume, now, change, session)?;
+    append_to(state, volume.mount_log(), now, change, session)
+}
+
+pub(super) fn append_to(
     state: &mut dyn Kv,
     volume: VolumeId,
     now: Timestamp,
@@ -205,7 +223,7 @@ pub(super) fn trim(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Resu
     put_head(state, volume, &head)
 }
 
-pub(super) fn page(
+pub(crate) fn page(
     state: &dyn KvRead,
     volume: VolumeId,
     head: &LogHead,
@@ -233,7 +251,13 @@ pub(crate) fn split(state: &mut dyn Kv, split: &Split) -> Result<Vec<Pair>, KvEr
     let mut heads = Vec::new();
     for volume in volumes(state, usize::MAX)? {
         if !planted!("feed_split_unlogged") {
-            append(state, volume, Timestamp::default(), &change)?;
+            append_to(
+                state,
+                volume,
+                Timestamp::default(),
+                &change,
+                SessionId::CLUSTER,
+            )?;
         }
         if let Some(head) = active(state, volume)?.filter(|_| !planted!("feed_log_not_inherited")) {
             let empty = LogHead {

@@ -114,3 +114,18 @@ pub(super) fn log_content(state: &mut dyn Kv, ino: Ino, now: Timestamp) -> Resul
         log::append(state, it.volume, now, &LoggedChange::Content(ino))
     })
 }
+
+/// Logs a file with chunks for the mounts, after its fence was raised.
+pub(super) fn log_fence(state: &mut dyn Kv, ino: Ino, now: Timestamp) -> Result<(), KvError> {
+    let file = inode::get(state, ino)?.filter(|it| it.nlink > 0 && it.mapped > 0);
+    file.map_or(Ok(()), |it| {
+        let change = LoggedChange::Content(ino);
+        log::append_to(
+            state,
+            it.volume.mount_log(),
+            now,
+            &change,
+            SessionId::CLUSTER,
+        )
+    })
+}

@@ -28,9 +28,11 @@ pub(super) fn admit(
     cx: &mut LeaseContext<'_>,
     mut incoming: Incoming,
 ) -> Result<(), KvError> {
-    // A mount names its session there only to prove a token's rights. The query holds nothing, and renews nothing.
-    if let RequestBody::MetaQuery(MetaQuery::Feed(_)) = incoming.request.body {
-        incoming.request.header.session = SessionId::CLUSTER;
+    // A mount names its session there only to prove a token's rights and to get news. The query renews nothing.
+    if let RequestBody::MetaQuery(MetaQuery::Feed(query)) = &incoming.request.body {
+        let session = core::mem::replace(&mut incoming.request.header.session, SessionId::CLUSTER);
+        let followers = &mut parts.followers;
+        followers.subscribe(cx.env, cx.state, &parts.closes, session, query)?;
     }
     if let Some(refusal) = check(cx, &incoming.request)? {
         cx.env.refuse(incoming.asker, refusal);
@@ -148,6 +150,12 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
             let session = incoming.request.header.session;
             if let LeaseDone::Closed(ino, _, question) = done {
                 parts.closes.on_closed(Writer { ino, session }, question);
+            }
+            if let LeaseDone::Closed(ino, ..)
+            | LeaseDone::Released(ino, _)
+            | LeaseDone::Abandoned(ino, _) = done
+            {
+                parts.followers.on_closed(cx.env, Writer { ino, session });
             }
             returns::on_lease_done(cx, session, done);
             cx.env.respond(asker, Answer::Meta(Ok(MetaReply::Done)));

@@ -1,7 +1,7 @@
 //! Finds out for a mount with notifications whether another mount has closed the files that it wrote.
 //!
 //! A query passes each new question on to the writer, and returns the answers that have arrived since an earlier one.
-//! Nothing is replicated or waits: the asking mount repeats its questions.
+//! Nothing is replicated or waits: the asking mount repeats a question when it has [news](super::followers) of the file.
 
 use alloc::vec::Vec;
 
@@ -28,6 +28,10 @@ impl Closes {
             self.0.clear();
         }
         self.0.insert((writer, question));
+    }
+
+    pub(super) fn has_answer(&self, question: &(Writer, u64)) -> bool {
+        self.0.contains(question)
     }
 
     /// The writers that are known to have closed their file. Asks the others.

@@ -73,6 +73,7 @@ pub(super) fn handle(
             admission::drive_eras(parts, cx)?;
             parts.coordinator.retry(cx, &parts.eras)?;
             reclaim.tick(parts, cx)?;
+            parts.followers.tick(cx.env, cx.state)?;
         }
     }
     cx.waiters.send_deferred_recalls(cx.env);
@@ -87,6 +88,7 @@ fn on_applied(
 ) -> Result<(), KvError> {
     parts.quota.release(token);
     cx.views.applied(token);
+    parts.followers.on_applied(cx.env.now.mono);
     match cx.env.take_job(token) {
         Some(Job::Operation(operation)) => completion::on_applied(parts, cx, operation, applied)?,
         Some(Job::Coordinate { txn, stage }) => on_stage_applied(parts, cx, txn, stage, applied)?,

@@ -25,11 +25,13 @@ pub(super) fn respond(
     query: Query,
     request: &FeedQuery,
 ) -> Result<(), KvError> {
-    let starts = request.kind == FeedQueryKind::Start;
+    let is_mount_log = request.volume.is_mount_log();
+    let needs_marks = request.kind == FeedQueryKind::Start && !is_mount_log;
     if cx.env.descriptor.space != Space::Meta {
         cx.env.refuse(query.asker, Refusal::NoRegion);
     } else if cx.env.level < Level::SNAPSHOTS
-        || starts && cx.inheritance.awaits_others(SessionId::CLUSTER)
+        || is_mount_log && cx.env.level < Level::MOUNT_LOGS
+        || needs_marks && cx.inheritance.awaits_others(SessionId::CLUSTER)
     {
         cx.env.refuse(query.asker, Refusal::Busy);
     } else if let FeedQueryKind::Closed(questions) = &request.kind {
@@ -37,7 +39,7 @@ pub(super) fn respond(
         let is_supported = cx.env.level >= Level::NOTIFICATIONS;
         let closed = closes.ask(
             cx,
-            request.volume,
+            request.volume.logged_volume(),
             if is_supported { questions } else { &[] },
         )?;
         let reply = MetaReply::Feed(FeedReply::Closed(closed));
@@ -59,7 +61,7 @@ fn prerequisite(cx: &LeaseContext<'_>, request: &FeedQuery) -> Result<Option<Fee
     if head.map_or(starts, |head| head.renewed + RENEWAL < cx.env.now.wall) {
         return Ok(Some(FeedOp::Start(request.volume)));
     }
-    if !starts || planted!("feed_start_ignores_leases") {
+    if !starts || request.volume.is_mount_log() || planted!("feed_start_ignores_leases") {
         return Ok(None);
     }
     let unmarked = cx.marks.unmarked(cx.state, cx.leases)?;

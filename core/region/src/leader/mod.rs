@@ -12,7 +12,7 @@
 //! | `completion`, `queries`, `intents`, `replies`, `operations` | a request from its start to its response |
 //! | `parts` | holds the components of the next layer |
 //! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `absences`, `quota` | the state of requests that wait |
-//! | `prefetch`, `snapshot_reads`, `feed`, `copy`, `view_grants` | special requests; the views in a response |
+//! | `prefetch`, `snapshot_reads`, `feed`, `followers`, `copy`, `view_grants` | special requests; the views in a response |
 //! | `leases` | content leases, takeovers and failover |
 //! | `changes`, `views`, `sessions` | proposals that wait for view recalls; the holders of views; renewal numbers |
 //! | `env`, `pending`, `transaction`, `port` | time, settings, outstanding jobs and output |
@@ -32,6 +32,7 @@ mod env;
 mod eras;
 mod events;
 mod feed;
+mod followers;
 mod intents;
 mod leases;
 mod lock_waiters;
@@ -230,6 +231,7 @@ impl Leader {
                 parts.delegations.timeout(),
                 "recalled locks are asked for again",
             ),
+            (parts.followers.timeout(), "mounts may have news"),
             (parts.eras.timeout(), "an era is to be raised"),
         ]
         .into_iter()

@@ -6,6 +6,7 @@ use super::coordinator::Coordinator;
 use super::delegations::Delegations;
 use super::directories::Directories;
 use super::eras::EraGate;
+use super::followers::Followers;
 use super::lock_waiters::LockWaiters;
 use super::quota::QuotaGate;
 use super::unseal::UnsealGate;
@@ -20,6 +21,7 @@ pub(super) struct Parts {
     pub(super) directories: Directories,
     pub(super) lock_waiters: LockWaiters,
     pub(super) delegations: Delegations,
+    pub(super) followers: Followers,
     pub(super) closes: Closes,
     pub(super) quota: QuotaGate,
 }

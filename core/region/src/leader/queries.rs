@@ -5,8 +5,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::erasure::ReadReply;
+use polyfs_schema::error::FsError;
 use polyfs_schema::kv::KvError;
-use polyfs_schema::request::{Answer, DataOp, DataQuery, MetaQuery, Refusal, RequestBody};
+use polyfs_schema::request::{
+    Answer, DataOp, DataQuery, MetaQuery, MetaReply, Refusal, RequestBody,
+};
 use polyfs_schema::txn::{TxnReply, TxnRequest};
 
 use super::leases::context::LeaseContext;
@@ -74,6 +77,12 @@ fn run_meta(
         }
     };
     let Some(first) = unchecked.first().copied() else {
+        if query.request.header.aside.is_passive()
+            && let Some(result) = committed(&reply)
+        {
+            cx.env.respond(query.asker, Answer::Meta(result));
+            return Ok(());
+        }
         return replies::conclude(parts, cx, query, asked, reply, true);
     };
     // Tails, writers and directory leases are checked now, because each may be gone when the held reply is sent.
@@ -94,6 +103,15 @@ fn run_meta(
     };
     query.tentative = Some(Tentative { reply, unchecked });
     intents::block(parts, cx, first, Job::Query(query))
+}
+
+/// The response to a passive query, which leaves other mounts their leases and their uncommitted changes.
+fn committed(reply: &Result<MetaReply, Miss>) -> Option<Result<MetaReply, FsError>> {
+    match reply {
+        Ok(reply) => Some(Ok(reply.clone())),
+        Err(Miss::Error(error)) => Some(Err(*error)),
+        Err(Miss::Blocked(_) | Miss::Delegated(..) | Miss::Refused(_)) => None,
+    }
 }
 
 fn run_data(

@@ -33,8 +33,10 @@ pub enum Setting {
     /// Mounts show `.snapshots`, and only root may enter it. Set it in place of [`Self::SnapshotDir`], so that a release
     /// that does not know it shows nothing. Level 10.
     RootSnapshotDir = 3,
-    /// Mounts raise inotify events for the changes of other mounts. Level 10.
+    /// Mounts raise inotify events for the changes of other mounts. Level 10; from level 11, they do so anyway.
     Notify = 4,
+    /// They raise none, unless [`Self::Notify`] is on. A release that does not know it raises none either.
+    NoNotify = 8,
 }
 
 impl VolumeSettings {
@@ -48,6 +50,13 @@ impl VolumeSettings {
     #[must_use]
     pub const fn shows_snapshots(self) -> bool {
         self.has(Setting::SnapshotDir) || self.has(Setting::RootSnapshotDir)
+    }
+
+    /// Whether mounts raise inotify events for each other's changes, at this feature level.
+    #[must_use]
+    pub fn notifies(self, level: crate::level::Level) -> bool {
+        let is_default = level >= crate::level::Level::MOUNT_LOGS && !self.has(Setting::NoNotify);
+        is_default || self.has(Setting::Notify)
     }
 
     /// Turns a setting on or off.

@@ -135,6 +135,8 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &copy::COPY,
     &watch::WATCH,
     &notifications::EVENTS,
+    &notifications::IDLE,
+    &notifications::FAILOVER,
     &notifications::FAULTS,
     &encryption::IMAGE,
     &encryption::KEYS,

@@ -10,6 +10,21 @@ pub(super) const EVENTS: TestCase = TestCase {
     ..backups::TREE
 };
 
+pub(super) const IDLE: TestCase = TestCase {
+    id: "notify-idle",
+    title: "a watching mount sends no query while it is idle, and leaves another mount its deferred changes",
+    packages: &["fuse3", "iproute2", "procps", "python3"],
+    run: |context| script(context, "notifications.py", &["idle"]),
+    ..backups::TREE
+};
+
+pub(super) const FAILOVER: TestCase = TestCase {
+    id: "notify-failover",
+    title: "a watching mount gets its events while each node in turn is paused",
+    run: |context| script(context, "notifications.py", &["failover"]),
+    ..backups::TREE
+};
+
 pub(super) const FAULTS: TestCase = TestCase {
     id: "notify-faults",
     title: "a watcher converges through crashes, upgrades, pauses and partitions of its mount, which changes nothing",

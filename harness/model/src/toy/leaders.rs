@@ -299,6 +299,7 @@ impl World {
             self.mark(match recall.want {
                 RecallKind::Directory => "recall of a directory lost",
                 RecallKind::Locks => "recall of locks lost",
+                RecallKind::News => "news lost",
                 RecallKind::Writers => "question about writers lost",
                 RecallKind::LockFreed => "notice of a freed lock lost",
                 RecallKind::View => "recall of a view lost",

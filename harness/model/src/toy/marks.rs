@@ -174,6 +174,7 @@ pub(super) fn of(event: &Event) -> Option<&'static str> {
             RecallKind::View => "view recalled",
             RecallKind::Directory => "directory recalled",
             RecallKind::Locks => "locks recalled",
+            RecallKind::News => "news",
             RecallKind::Writers => "question about writers",
             RecallKind::LockFreed => "notice of a freed lock",
         }),

@@ -104,7 +104,8 @@ impl VolumeState {
 pub(super) fn default_value(key: &str) -> Option<&'static str> {
     match key {
         "size" | "files" | "schedule" | "snapshot-limit" => Some("none"),
-        "erasure-after" | "notify" => Some("off"),
+        "erasure-after" => Some("off"),
+        "notify" => Some("on"),
         "replicas" | "timeout" => Some("default"),
         "disks" => Some("any"),
         _ => None,

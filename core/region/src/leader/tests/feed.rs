@@ -1,11 +1,13 @@
 //! The change log and writing marks of one region.
 
 use polyfs_schema::feed::{
-    FeedOp, FeedQuery, FeedQueryKind, FeedReply, LOG_BYTES_MAX, Link, LoggedChange, RETENTION,
+    FeedOp, FeedQuery, FeedQueryKind, FeedReply, LOG_BYTES_MAX, Link, LoggedChange, News,
+    PAGE_RECORDS, RETENTION,
 };
 use polyfs_schema::footprint::Access;
 use polyfs_schema::level::Level;
 use polyfs_schema::records::key::Kind;
+use polyfs_schema::request::{Recall, RecallKind};
 
 use super::*;
 use crate::entry::{self, Entry, Fragment};
@@ -36,6 +38,7 @@ struct Watched {
     position: Timestamp,
     /// If set, it takes the deletions of marks instead of the log.
     delayed: Option<Vec<Command>>,
+    recalls: Vec<(SessionId, Recall)>,
 }
 
 impl Watched {
@@ -57,6 +60,7 @@ impl Watched {
             now: now(0),
             position: Timestamp::default(),
             delayed: None,
+            recalls: Vec::new(),
         }
     }
 
@@ -74,6 +78,8 @@ impl Watched {
         while let Some(output) = self.leader.poll_output() {
             if let Output::Answer { answer, .. } = output {
                 response = Some(answer);
+            } else if let Output::Recall { session, recall } = output {
+                self.recalls.push((session, recall));
             } else if let Output::ReadIndex { token } = output {
                 response = self.input(Input::ReadReady { token }).or(response);
             } else if let Output::Propose { token, command, .. } = output {
@@ -384,4 +390,92 @@ fn a_log_outlasts_a_wrong_clock_and_then_expires_in_time() {
     }
     region.wait(RETENTION.as_secs() + 10);
     assert_eq!(region.count(Kind::LogHead), 0);
+}
+
+const FOLLOWER: SessionId = SessionId(77);
+
+impl Watched {
+    fn followed() -> Self {
+        let mut region = Self::new();
+        crate::raise_level(&mut region.state, Level::MOUNT_LOGS).unwrap();
+        region.leader = lead(&region.state);
+        let FeedReply::Started { last, .. } = region.follow(FeedQueryKind::Start) else {
+            panic!("not started")
+        };
+        region.follow(FeedQueryKind::Records(last));
+        region
+    }
+
+    fn follow(&mut self, kind: FeedQueryKind) -> FeedReply {
+        let (volume, place) = (VOLUME.mount_log(), Place(0));
+        let body = RequestBody::MetaQuery(MetaQuery::Feed(FeedQuery {
+            volume,
+            place,
+            kind,
+        }));
+        let MetaReply::Feed(reply) = self.request(FOLLOWER, body) else {
+            panic!("another reply")
+        };
+        reply
+    }
+
+    /// Logs changes by a session. Returns the follower's news of the next second.
+    fn news_after(&mut self, session: SessionId, changes: usize) -> Vec<News> {
+        let change = LoggedChange::Attributes(FILE, FileKind::Regular);
+        for _ in 0..changes {
+            log::append_by(&mut self.state, VOLUME, self.now.wall, &change, session).unwrap();
+        }
+        self.leader.parts.followers.on_applied(self.now.mono);
+        self.wait(1);
+        let news = core::mem::take(&mut self.recalls).into_iter();
+        news.filter(|(to, it)| (*to, it.want) == (FOLLOWER, RecallKind::News))
+            .map(|(_, it)| News::of_recall(it.ino, it.round))
+            .collect()
+    }
+}
+
+#[test]
+fn a_follower_gets_news_once_and_of_its_own_changes_only_by_the_page() {
+    let news = [News::Records(Place(0))];
+    let mut region = Watched::followed();
+    assert_eq!(region.news_after(FOLLOWER, 10), []);
+    assert_eq!(region.news_after(WRITER, 1), news);
+    assert_eq!(region.news_after(WRITER, 1), []);
+    assert_eq!(region.leader.parts.followers.timeout(), None);
+    assert_eq!(Watched::followed().news_after(FOLLOWER, PAGE_RECORDS), news);
+}
+
+#[test]
+fn a_mount_log_costs_a_writer_no_mark_and_its_close_is_news() {
+    let mut region = Watched::followed();
+    let serial = region.open();
+    assert_eq!(region.count(Kind::Writing), 0);
+    let writer = polyfs_schema::feed::Writer {
+        ino: FILE,
+        session: WRITER,
+    };
+    let question = FeedQueryKind::Closed(vec![(writer, 5)]);
+    assert_eq!(region.follow(question.clone()), FeedReply::Closed(vec![]));
+    assert_eq!(region.news_after(WRITER, 0), []);
+    let closed = RequestBody::LeaseDone(LeaseDone::Closed(FILE, serial, 5));
+    region.request(WRITER, closed);
+    assert_eq!(region.news_after(WRITER, 0), [News::Closed(FILE)]);
+    assert_eq!(region.follow(question), FeedReply::Closed(vec![writer]));
+}
+
+#[test]
+fn a_passive_query_recalls_nothing_from_a_writer() {
+    for is_passive in [true, false] {
+        let mut region = Watched::followed();
+        region.open();
+        let mut input = request_of(RequestBody::MetaQuery(MetaQuery::GetAttr { ino: FILE }));
+        if let Input::Request { request, .. } = &mut input {
+            (request.header.session, request.header.slot) = (FOLLOWER, None);
+            if is_passive {
+                request.header.aside = Aside::passive();
+            }
+        }
+        assert_eq!(region.input(input).is_some(), is_passive);
+        assert_eq!(region.recalls.is_empty(), is_passive);
+    }
 }
