@@ -18,6 +18,7 @@ use crate::caches::listings::Listings;
 use crate::caches::old_names::OldNames;
 use crate::caches::page_cache::PageCache;
 use crate::caches::placeholders::Placeholders;
+use crate::caches::recent_lookups::RecentLookups;
 use crate::calls::requests::Requests;
 use crate::calls::syncfs::MountSync;
 use crate::events::{Events, script};
@@ -48,6 +49,7 @@ pub(crate) struct Context {
     pub(crate) listings: Arc<Listings>,
     pub(crate) dentries: Arc<Dentries>,
     pub(crate) old_names: Arc<OldNames>,
+    pub(crate) recent_lookups: Arc<RecentLookups>,
     pub(crate) placeholders: Arc<Placeholders>,
     features: OnceLock<Features>,
 }
@@ -81,6 +83,7 @@ impl Context {
             listings: Arc::default(),
             dentries: Arc::default(),
             old_names: Arc::default(),
+            recent_lookups: Arc::default(),
             placeholders: Arc::default(),
             features: OnceLock::new(),
         }))

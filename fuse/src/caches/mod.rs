@@ -9,3 +9,4 @@ pub(crate) mod listings;
 pub(crate) mod old_names;
 pub(crate) mod page_cache;
 pub(crate) mod placeholders;
+pub(crate) mod recent_lookups;

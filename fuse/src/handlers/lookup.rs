@@ -13,13 +13,14 @@ use polyfs_page_cache::Report;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;
-use polyfs_schema::vfs::{Call, Reply};
+use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::caches::dentries::Place;
 use crate::context::Context;
 use crate::handlers::attributes::hide_own_writes;
 use crate::handlers::{replays, snapshots};
 use crate::process::caller::Caller;
+use crate::process::new_names;
 use crate::protocol::convert::UNCACHED;
 use crate::protocol::errno::failure;
 
@@ -41,8 +42,8 @@ pub(crate) fn lookup(
         cx.dirs.names.begin_lookup(tid, dir);
     }
     cx.dirs.listings.looked_up(dir);
-    let (this, name) = (Arc::clone(cx), name.as_bytes().to_vec());
-    cx.call(caller, Call::Lookup { dir, name }, move |outcome| {
+    let this = Arc::clone(cx);
+    resolve(cx, caller, place.clone(), move |outcome| {
         let names = &this.dirs.names;
         let grant = names.end_lookup(tid, dir, place.1.as_bytes(), &outcome);
         if let Ok(Reply::Attr(attr)) = &outcome {
@@ -71,6 +72,62 @@ pub(crate) fn lookup(
         }
         names.replied(grant);
     });
+}
+
+fn call(cx: &Context, (parent, name): &Place) -> Call {
+    Call::Lookup {
+        dir: cx.numbers.ino(*parent),
+        name: name.as_bytes().to_vec(),
+    }
+}
+
+fn inode(cx: &Context, outcome: &Outcome) -> Option<INodeNo> {
+    match outcome {
+        Ok(Reply::Attr(attr)) => Some(cx.numbers.number(attr.ino)),
+        _ => None,
+    }
+}
+
+/// Looks up a name. It gives ESTALE if the kernel would take a lost race for a rename between two links of one file
+/// ([`recent_lookups`](crate::caches::recent_lookups)).
+fn resolve(
+    cx: &Arc<Context>,
+    caller: Caller,
+    place: Place,
+    done: impl FnOnce(Outcome) + Send + 'static,
+) {
+    let (this, tid) = (Arc::clone(cx), caller.tid);
+    cx.call(caller, call(cx, &place), move |outcome| {
+        let found = inode(&this, &outcome);
+        let second = found.and_then(|it| this.recent_lookups.second_name(tid, it, &place));
+        let Some((found, second)) = found.zip(second) else {
+            return done(noted(&this, tid, place, outcome));
+        };
+        let cx = Arc::clone(&this);
+        this.call(caller, call(&this, &second.first), move |first| {
+            let has_moved = inode(&cx, &first) != Some(found);
+            // Reading the caller's memory can block.
+            cx.invalidator.clone().run(move |_| {
+                if has_moved && second.is_refused(new_names::is_renaming_to(tid, &place.1)) {
+                    cx.recent_lookups.refused(tid, found, &place);
+                    return done(Err(FsError::Stale));
+                }
+                // The first result may have been recalled by now.
+                let this = Arc::clone(&cx);
+                cx.call(caller, call(&cx, &place), move |outcome| {
+                    done(noted(&this, tid, place, outcome));
+                });
+            });
+        });
+    });
+}
+
+fn noted(cx: &Context, tid: u32, place: Place, outcome: Outcome) -> Outcome {
+    match inode(cx, &outcome) {
+        Some(inode) => cx.recent_lookups.found(tid, inode, place),
+        None => cx.recent_lookups.missed(tid),
+    }
+    outcome
 }
 
 fn found_file(cx: &Arc<Context>, caller: Caller, attr: Attr, reply: ReplyEntry) {

@@ -138,8 +138,10 @@ pub(crate) fn rename(
         victim,
     };
     let (dentries, events) = (Arc::clone(&cx.dentries), Arc::clone(&cx.events));
+    let recent_lookups = Arc::clone(&cx.recent_lookups);
     change_name(cx, request, call, move |outcome| match outcome {
         Ok(_) => {
+            recent_lookups.renamed(&from);
             events.told.forget_all();
             dentries.renamed(from, to, mode == RenameMode::Exchange);
             reply.ok();

@@ -15,18 +15,39 @@ const PATH_BYTES_MAX: u64 = 4096;
 
 /// Whether a thread is known to be creating a path that ends in `name`. It can block behind the process's page faults.
 pub(crate) fn is_creating(tid: u32, name: &str) -> bool {
-    let Some(Syscall::Blocked {
+    blocked_call(tid)
+        .and_then(|(call, arguments)| new_path(tid, call, arguments))
+        .is_some_and(|path| ends_with(&path, name.as_ref()))
+}
+
+/// Whether a thread is renaming something to a path that ends in `name`, if procfs shows it. It can block likewise.
+pub(crate) fn is_renaming_to(tid: u32, name: &OsStr) -> Option<bool> {
+    let (call, arguments) = blocked_call(tid)?;
+    match call {
+        libc::SYS_renameat | libc::SYS_renameat2 => {}
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_rename => {}
+        _ => return Some(false),
+    }
+    Some(ends_with(&new_path(tid, call, arguments)?, name))
+}
+
+fn ends_with(path: &[u8], name: &OsStr) -> bool {
+    Path::new(OsStr::from_bytes(path)).ends_with(name)
+}
+
+/// The number and arguments of the system call in which a thread waits.
+fn blocked_call(tid: u32) -> Option<(libc::c_long, [u64; 6])> {
+    let Syscall::Blocked {
         syscall_number,
         argument_registers,
         ..
-    }) = signals::settled_call(tid)
+    } = signals::settled_call(tid)?
     else {
-        return false;
+        return None;
     };
-    libc::c_long::try_from(i128::from(syscall_number))
-        .ok()
-        .and_then(|call| new_path(tid, call, argument_registers))
-        .is_some_and(|path| Path::new(OsStr::from_bytes(&path)).ends_with(name))
+    let call = libc::c_long::try_from(i128::from(syscall_number)).ok()?;
+    Some((call, argument_registers))
 }
 
 #[expect(clippy::host_endian_bytes, reason = "the caller runs on this host")]
@@ -81,5 +102,6 @@ mod tests {
         assert_eq!(path(libc::SYS_openat, [0, new, 0, 0]), None);
         assert_eq!(path(libc::SYS_mkdirat, [0; 4]), None);
         assert!(!is_creating(0, "new"));
+        assert_eq!(is_renaming_to(0, "new".as_ref()), None);
     }
 }

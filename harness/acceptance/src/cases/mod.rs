@@ -108,6 +108,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &security::ROTATION,
     &sharing::SHARED,
     &sharing::KERNEL_CACHES,
+    &sharing::RENAME_CLAIMS,
     &metrics::METRICS,
     &locks::LOCKS,
     &locks::OUTAGE,

@@ -33,6 +33,16 @@ pub(super) const KERNEL_CACHES: TestCase = TestCase {
     run: kernel_caches,
 };
 
+/// A rename claims a job.
+pub(super) const RENAME_CLAIMS: TestCase = TestCase {
+    id: "rename-claims",
+    title: "exactly one of two mounts' renames of a file or directory succeeds",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(400),
+    run: rename_claims,
+};
+
 /// Everybody wants the same.
 pub(super) const CONTENDED: TestCase = TestCase {
     id: "cluster-contended",
@@ -98,6 +108,13 @@ fn shared(context: &Context) -> Result<Measurement> {
 fn kernel_caches(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let script = include_str!("../../scripts/kernel_caches.py");
+    on_two_mounts(context, &cluster, script, "all done", LIMIT)
+}
+
+/// On one node, so that a rename is short enough to fall between the other mount's lookups.
+fn rename_claims(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let script = include_str!("../../scripts/rename_claims.py");
     on_two_mounts(context, &cluster, script, "all done", LIMIT)
 }
 
