@@ -4,7 +4,7 @@ set -Eeuo pipefail
 polyfs=$1
 export POLYFS_WAYPOINT=$2 LC_ALL=C.UTF-8
 trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
-trap '"$polyfs" umount m >/dev/null 2>&1 || true' EXIT
+trap 'for it in m dense; do "$polyfs" umount "$it" >/dev/null 2>&1 || true; done' EXIT
 
 volume() { "$polyfs" volume "$@"; }
 fails() {
@@ -84,6 +84,22 @@ touch -r tree by-bsd
 chown --reference=tree by-bsd
 chmod --reference=tree by-bsd
 same by-bsd
+# BusyBox has no sparse files, and skips a pax header above 4 KiB.
+mkdir by-busybox by-busybox-dense
+if busybox tar -C by-busybox -xf ours.tar 2>busybox.log; then exit 1; fi
+grep -aq 'is a sparse file' busybox.log
+volume create dense >/dev/null
+mkdir dense
+"$polyfs" mount dense --volume dense --daemon --log-file "$PWD/dense.log" >/dev/null
+long=$(printf 'n%.0s' {1..200})
+echo text >"dense/$long"
+setfattr -n user.large -v "$(printf 'v%.0s' {1..3900})" "dense/$long"
+ln "dense/$long" "dense/$long-link"
+volume export dense dense.tar >/dev/null
+busybox tar -C by-busybox-dense -xf dense.tar 2>/dev/null
+diff -r dense by-busybox-dense
+for reader in tar bsdtar; do diff <(ls dense) <($reader -tf dense.tar | sed '1d; s|^\./||' | sort); done
+"$polyfs" umount dense >/dev/null
 
 # The first byte of the archive proves that the snapshot exists. The pipe then holds the export back.
 "$polyfs" snapshot create directory before >/dev/null

@@ -13,7 +13,7 @@ pub(super) const IMPORT_EXPORT: TestCase = TestCase {
     id: "import-export",
     title: "import and export keep all metadata, also through GNU tar and bsdtar, and a failed import leaves no volume",
     requires: Requires::Mount,
-    packages: &["fuse3", "acl", "attr", "libarchive-tools"],
+    packages: &["fuse3", "acl", "attr", "libarchive-tools", "busybox-static"],
     limit: Duration::from_secs(600),
     run,
 };

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::acl::{Acl, AclKind};
+use polyfs_schema::limits::NAME_BYTES_MAX;
 
 use super::acl;
 use super::header::{self, BLOCK_BYTES, Header, padding};
@@ -14,6 +15,8 @@ use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Problems, Sink};
 
 const BUFFER_BYTES: usize = 128 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// BusyBox skips a longer pax header with only a warning.
+const BUSYBOX_RECORDS_BYTES_MAX: usize = 4095;
 
 pub(super) struct TarWriter<W: Write> {
     output: BufWriter<W>,
@@ -21,7 +24,6 @@ pub(super) struct TarWriter<W: Write> {
     /// The paths that were left out. So are hard links to them.
     skipped: SortedSet<EntryPath>,
     problems: Option<Problems>,
-    files: u64,
 }
 
 impl<W: Write> TarWriter<W> {
@@ -31,7 +33,6 @@ impl<W: Write> TarWriter<W> {
             on_skip,
             skipped: SortedSet::new(),
             problems: None,
-            files: 0,
         }
     }
 
@@ -85,8 +86,7 @@ impl<W: Write + Send> Sink for TarWriter<W> {
         match &entry.kind {
             Kind::File(layout) => {
                 let stored = aligned(layout);
-                let encoded = headers.encode_file(&name, &stored, self.files);
-                self.files += 1;
+                let encoded = headers.encode_file(&name, &stored);
                 self.output.write_all(&encoded).map_err(&failed)?;
                 return self.data(path, (layout, &stored), data);
             }
@@ -136,6 +136,8 @@ struct Headers {
     records: RecordWriter,
     /// A record holds a name that is not UTF-8.
     is_binary: bool,
+    /// The names that the records hold, as entries of GNU's format.
+    long_names: Vec<u8>,
 }
 
 impl Headers {
@@ -144,6 +146,7 @@ impl Headers {
             header: Header::new(type_flag),
             records: RecordWriter::default(),
             is_binary: false,
+            long_names: Vec::new(),
         };
         headers.number(header::UID, "uid", metadata.uid.into());
         headers.number(header::GID, "gid", metadata.gid.into());
@@ -172,6 +175,9 @@ impl Headers {
     fn text(&mut self, field: Range<usize>, keyword: &str, text: &[u8]) {
         if text.len() > field.len() {
             self.name_record(keyword, text);
+            let type_flag = if field == header::LINK { b'K' } else { b'L' };
+            let entry = extension(type_flag, b"././@LongLink", &[text, b"\0"].concat());
+            self.long_names.extend(entry);
         }
         self.header.set_text(field, text);
     }
@@ -182,22 +188,18 @@ impl Headers {
     }
 
     /// The blocks that precede a file's data.
-    fn encode_file(mut self, name: &[u8], layout: &Layout, serial: u64) -> Vec<u8> {
+    fn encode_file(mut self, name: &[u8], layout: &Layout) -> Vec<u8> {
         let mut map = Vec::new();
         if layout.data_bytes() == layout.size() {
             self.text(header::NAME, "path", name);
         } else {
+            // Some readers take the last name, so the real one comes second.
+            self.text(header::NAME, "path", &unusable_name(name));
             self.records.add("GNU.sparse.major", "1");
             self.records.add("GNU.sparse.minor", "0");
             self.name_record("GNU.sparse.name", name);
             self.records
                 .add("GNU.sparse.realsize", layout.size().to_string());
-            // A reader that lacks the format must not put the condensed data under the real name, or over
-            // that of another file.
-            let directory = format!("./GNUSparseFile.{serial}/");
-            let base = name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-            self.header
-                .set_text(header::NAME, &[directory.as_bytes(), base].concat());
             map = sparse_map(layout);
         }
         self.number(header::SIZE, "size", map.len() as u64 + layout.data_bytes());
@@ -210,15 +212,31 @@ impl Headers {
             records.add("hdrcharset", "BINARY");
         }
         let records = [records.0, self.records.0].concat();
-        let mut extended = Header::new(b'x');
-        extended.set_text(header::NAME, b"./PaxHeader");
-        extended.set_number(header::MODE, 0o600);
-        extended.set_number(header::SIZE, records.len() as u64);
-        let mut blocks = [&extended.sealed()[..], &records].concat();
-        blocks.resize(blocks.len().next_multiple_of(BLOCK_BYTES), 0);
+        let mut blocks = extension(b'x', b"./PaxHeader", &records);
+        if records.len() > BUSYBOX_RECORDS_BYTES_MAX {
+            blocks.extend(self.long_names);
+        }
         blocks.extend(self.header.sealed());
         blocks
     }
+}
+
+/// The blocks of an entry that describes the next one.
+fn extension(type_flag: u8, name: &[u8], data: &[u8]) -> Vec<u8> {
+    let mut header = Header::new(type_flag);
+    header.set_text(header::NAME, name);
+    header.set_number(header::MODE, 0o600);
+    header.set_number(header::SIZE, data.len() as u64);
+    let mut blocks = [&header.sealed()[..], data].concat();
+    blocks.resize(blocks.len().next_multiple_of(BLOCK_BYTES), 0);
+    blocks
+}
+
+/// The name under which a reader that lacks the sparse format, such as BusyBox, would store the condensed data and report
+/// success. It is too long to create, so that reader fails and prints it.
+fn unusable_name(name: &[u8]) -> Vec<u8> {
+    let advice = " is a sparse file; extract this archive with GNU tar or bsdtar ";
+    [name, format!("{advice:.<NAME_BYTES_MAX$}").as_bytes()].concat()
 }
 
 /// GNU tar takes the size from the end of the last extent, so a final hole needs an empty one.

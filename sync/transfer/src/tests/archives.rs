@@ -215,10 +215,13 @@ fn an_old_directory_has_no_data_whatever_its_size() {
 }
 
 #[test]
-fn sparse_files_have_distinct_names_for_a_reader_without_the_format() {
-    let sparse = |name| entry(name, Kind::File(Layout::new(4096, []).unwrap()));
-    let archive = encode(&Recording(vec![sparse("a/disk"), sparse("b/disk")]));
-    let names = archive.chunks(512).map(|block| &block[..100]);
-    let names = Vec::from_iter(names.filter(|it| it.starts_with(b"./GNUSparseFile")));
-    assert!(matches!(names[..], [first, second] if first != second));
+fn a_reader_without_the_sparse_format_cannot_create_the_file() {
+    let layout = Layout::new(4096, []).unwrap();
+    let recording = Recording(vec![entry("a/disk", Kind::File(layout))]);
+    let archive = encode(&recording);
+    assert_eq!(decode(&archive).unwrap(), recording);
+    let text = String::from_utf8_lossy(&archive);
+    let (_, rest) = text.split_once(" path=./a/").unwrap();
+    let name = rest.lines().next().unwrap();
+    assert!(name.len() > 255 && !name.contains('/'), "{name}");
 }
