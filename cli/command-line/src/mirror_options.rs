@@ -18,7 +18,7 @@ pub struct Mirror {
     /// Also copy the target's changes into the volume. Conflicts keep both versions.
     #[arg(long)]
     pub two_way: bool,
-    /// Synchronise once and exit, instead of following changes.
+    /// Synchronise once and exit, instead of following changes. Without --two-way, it copies one instant of the volume.
     #[arg(long)]
     pub once: bool,
     /// List what would change, and exit without changing anything.

@@ -1,6 +1,5 @@
 //! Access to one volume from blocking code. The executor runs on its own thread, which also catches signals.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use polyfs_client::ClientConfig;
 use polyfs_connect::client::{self, Opening};
 use polyfs_connect::cluster::{self, ClusterAccess, ClusterAddress};
 use polyfs_connect::open_files;
-use polyfs_mirror::{Remote, TreePath};
+use polyfs_mirror::Remote;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::mirror::{MirrorKey, MirrorReply, MirrorRequest};
@@ -25,7 +24,7 @@ use tokio::runtime::Handle;
 
 use crate::progress::Progress;
 use crate::session::Session;
-use crate::volume_tree::VolumeTree;
+use crate::volume_tree::{Frozen, VolumeTree};
 
 /// Covers an election.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -166,10 +165,10 @@ impl Connection {
         })
     }
 
-    /// Runs `work` while `paths` are read from a temporary snapshot.
+    /// Runs `work` while `files` are read from a temporary snapshot.
     pub(crate) fn with_snapshot<T>(
         &self,
-        paths: &BTreeSet<TreePath>,
+        files: Frozen<'_>,
         work: impl FnOnce() -> T,
     ) -> anyhow::Result<T> {
         let snapshot = self.block_on(snapshot::create_temporary(&self.access, self.volume))?;
@@ -182,7 +181,7 @@ impl Connection {
             config,
             snapshot.name.clone(),
         )))?;
-        let result = self.tree.freeze(&session, paths).map(|()| work());
+        let result = self.tree.freeze(&session, files).map(|()| work());
         self.tree.thaw();
         session.close();
         // If this fails, the master removes the snapshot once it is unused.

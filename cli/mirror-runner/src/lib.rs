@@ -127,7 +127,7 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
             .with_context(failed)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let report = rounds.run_once().with_context(failed)?;
+    let report = rounds.run_once(mode(options)).with_context(failed)?;
     if options.restore && report.is_complete() {
         state.clear()?;
         connection.tree().prune(&TreePath::new(CONTROL_DIR)?);

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use polyfs_cli_support::output;
+use polyfs_master::mirrors::MirrorMode;
 use polyfs_mirror::{Engine, Error, Report, Scope, Side, TreePath};
 
 use crate::backlog::{Change, Work};
 use crate::connection::Connection;
 use crate::lock::MirrorLock;
 use crate::summary;
+use crate::volume_tree::Frozen;
 
 /// How often `--once` retries the paths that failed. From the second retry on, it reads busy files from a snapshot.
 const RETRIES: usize = 3;
@@ -104,8 +106,9 @@ impl<'c> Rounds<'c> {
         if !work.frozen.is_empty() {
             match self
                 .connection
-                .with_snapshot(&work.frozen, || self.engine.round(scope, &progress))
-            {
+                .with_snapshot(Frozen::Files(&work.frozen), || {
+                    self.engine.round(scope, &progress)
+                }) {
                 Ok(result) => return result,
                 Err(error) => {
                     tracing::warn!(%error, "cannot take a snapshot of the files that are being written")
@@ -115,10 +118,16 @@ impl<'c> Rounds<'c> {
         self.engine.round(scope, &progress)
     }
 
-    /// Synchronises both trees completely, and returns the totals.
-    pub(crate) fn run_once(&mut self) -> anyhow::Result<Report> {
-        let started = self.connection.now();
-        let result = self.run_with_retries();
+    /// Synchronises both trees completely, and returns the totals. A one-way mirror copies one instant of the volume.
+    pub(crate) fn run_once(&mut self, mode: MirrorMode) -> anyhow::Result<Report> {
+        let (connection, started) = (self.connection, self.connection.now());
+        let result = match mode {
+            MirrorMode::OneWay => connection
+                .with_snapshot(Frozen::Volume, || self.run_with_retries())
+                .context("cannot take a snapshot of the volume")
+                .flatten(),
+            MirrorMode::TwoWay | MirrorMode::Restore => self.run_with_retries(),
+        };
         let error = match &result {
             Ok(report) => summary::obstacle(report),
             Err(error) => Some(output::explain(error)),

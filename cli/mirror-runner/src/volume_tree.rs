@@ -21,12 +21,23 @@ use crate::session::{OpenFile, Session, if_present, unexpected};
 /// One more than the longest link target, so that the cluster refuses a longer one.
 const LINK_BYTES_LIMIT: u64 = 4096;
 
+/// The part of a volume that is read from a snapshot.
+#[derive(Clone, Copy)]
+pub(crate) enum Frozen<'a> {
+    /// All of it. The volume must then not be written.
+    Volume,
+    /// These regular files.
+    Files(&'a BTreeSet<TreePath>),
+}
+
 pub(crate) struct VolumeTree {
     live: Session,
     /// The owner of the root, who gets incoming files that have none.
     default_owner: (u32, u32),
     /// Versions under which the content may have changed.
     rewritten: RwLock<BTreeSet<[u8; 16]>>,
+    /// The snapshot that stands in for the whole volume.
+    snapshot: RwLock<Option<Session>>,
     /// Files that are read from a snapshot, with their attributes there.
     frozen: RwLock<BTreeMap<Ino, (Session, Attr)>>,
     /// Files that changed while they were read.
@@ -44,6 +55,7 @@ impl VolumeTree {
             live,
             default_owner: (root.uid, root.gid),
             rewritten: RwLock::default(),
+            snapshot: RwLock::default(),
             frozen: RwLock::default(),
             busy: Mutex::default(),
             known_losses: Mutex::default(),
@@ -70,8 +82,12 @@ impl VolumeTree {
         std::mem::take(&mut self.busy.lock())
     }
 
-    /// Shows these files as they are in a snapshot, until [`Self::thaw`].
-    pub(crate) fn freeze(&self, snapshot: &Session, paths: &BTreeSet<TreePath>) -> io::Result<()> {
+    /// Shows files as they are in a snapshot, until [`Self::thaw`].
+    pub(crate) fn freeze(&self, snapshot: &Session, files: Frozen<'_>) -> io::Result<()> {
+        let Frozen::Files(paths) = files else {
+            *self.snapshot.write() = Some(snapshot.clone());
+            return Ok(());
+        };
         for path in paths {
             if let Some(attr) =
                 if_present(snapshot.lookup(path))?.filter(|it| it.kind == FileKind::Regular)
@@ -85,7 +101,13 @@ impl VolumeTree {
     }
 
     pub(crate) fn thaw(&self) {
+        *self.snapshot.write() = None;
         self.frozen.write().clear();
+    }
+
+    /// The session that reads go to.
+    fn source(&self) -> Session {
+        self.snapshot.read().as_ref().unwrap_or(&self.live).clone()
     }
 
     /// Removes the empty directories at and below `dir`, as far as possible.
@@ -135,7 +157,10 @@ impl VolumeTree {
     }
 
     fn changed(&self, path: &TreePath) -> io::Error {
-        self.busy.lock().insert(path.clone());
+        // A further snapshot would show another instant.
+        if self.snapshot.read().is_none() {
+            self.busy.lock().insert(path.clone());
+        }
         io::Error::new(ErrorKind::ResourceBusy, "the file is being written")
     }
 
@@ -341,7 +366,7 @@ impl Remote for VolumeTree {
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         let mut entries = Vec::new();
         let unknown = Entry::new(Kind::Special, 0, Version::default());
-        self.live.list(dir, |name, attr| {
+        self.source().list(dir, |name, attr| {
             entries.push((name, attr.map_or(unknown, |it| self.entry(it))))
         })?;
         Ok(entries)
@@ -351,13 +376,14 @@ impl Remote for VolumeTree {
         if path.components().any(|name| name.len() > NAME_BYTES_MAX) {
             return Ok(None);
         }
-        Ok(if_present(self.live.lookup(path))?.map(|attr| self.entry(&attr)))
+        Ok(if_present(self.source().lookup(path))?.map(|attr| self.entry(&attr)))
     }
 
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
-        let live = self.live.lookup(path)?;
-        let frozen = self.frozen.read().get(&live.ino).cloned();
-        let (session, attr) = frozen.unwrap_or_else(|| (self.live.clone(), live));
+        let source = self.source();
+        let found = source.lookup(path)?;
+        let frozen = self.frozen.read().get(&found.ino).cloned();
+        let (session, attr) = frozen.unwrap_or((source, found));
         let is_checked = self.uses_snapshots.load(Ordering::Relaxed);
         if is_checked && version(&attr) != entry.version {
             return Err(self.changed(path));
@@ -436,7 +462,8 @@ impl Remote for VolumeTree {
     }
 
     fn xattrs(&self, path: &TreePath) -> io::Result<Xattrs> {
-        self.live.xattrs(self.live.lookup(path)?.ino)
+        let source = self.source();
+        source.xattrs(source.lookup(path)?.ino)
     }
 
     fn set_xattr(&self, path: &TreePath, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
@@ -445,7 +472,7 @@ impl Remote for VolumeTree {
     }
 
     fn inode(&self, path: &TreePath) -> io::Result<Option<Inode>> {
-        let attr = self.live.lookup(path)?;
+        let attr = self.source().lookup(path)?;
         Ok(Some(Inode::new(
             attr.ino.0,
             attr.nlink.into(),

@@ -371,6 +371,35 @@ def busy_file(volume: Tree, target: Tree) -> None:
     passed("the runner waits for its target")
 
 
+def one_instant(volume: Tree, target: Tree) -> None:
+    """The writer stores each round's number in many files, always in the same order."""
+    names, done = [f"tables/{it}" for it in range(40)], threading.Event()
+    random.Random(0).shuffle(names)
+    for name in names:
+        volume.put(name, bytes(100_000))
+
+    def write() -> None:
+        count = 0
+        while not done.is_set():
+            count += 1
+            for name in names:
+                with open(volume.root / name, "r+b") as file:
+                    file.write(count.to_bytes(8, "big"))
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            once(volume, target)
+        finally:
+            done.set()
+        writer.result()
+    counts = [int.from_bytes(target.get(it)[:8], "big") for it in names]
+    assert counts == sorted(counts, reverse=True), counts
+    assert counts[0] - counts[-1] <= 1, counts
+    assert json.loads(run(f"snapshot list {volume.root.name} --json")) == []
+    passed("--once copies one instant")
+
+
 def guards() -> None:
     cluster(1)
     volume, target = mount("default"), Tree("copy")
@@ -410,6 +439,7 @@ def guards() -> None:
     once(volume, target, "--allow-mass-delete")
     assert not target.files()
     passed("a mass deletion needs consent, and can be undone")
+    one_instant(volume, target)
     busy_file(volume, target)
 
 
