@@ -140,7 +140,7 @@ pub fn propose_spilling(
         .first()
         .and_then(|it| MasterState::from_pieces(it.on.master.clone()));
     let old = old.unwrap_or_else(|| master::blank(survivors[0], root));
-    let cluster = master::next_cluster(&old, &opened)?;
+    let mut cluster = master::next_cluster(&old, &opened)?;
     if let Some(pair) = survivors.windows(2).find(|two| two[0].node == two[1].node) {
         return Err(PlanError::Duplicate(pair[0].node));
     }
@@ -160,6 +160,13 @@ pub fn propose_spilling(
         return Err(PlanError::NothingLost);
     }
     let is_stale = planner.lost.iter().any(|it| it.space.is_none());
+    if is_stale && !planner.state.tokens.is_empty() {
+        // Any of them may have been revoked in the lost part of the master's log.
+        planner.state.tokens.clear();
+        // An older release would keep them. Survivors that run it must not take the two plans for one.
+        cluster = successor(cluster, digest(b"tokens"));
+        planner.state.header.cluster = cluster;
+    }
     let volumes = volumes::reconcile(&mut planner.state, &regions.volumes, is_stale);
     let mut context = RepairContext::new(planner.state.level);
     context.eras = regions.eras.newest(&planner.state.snapshots);

@@ -314,6 +314,47 @@ fn a_snapshot_that_only_a_clone_knows_is_restored_pinned_and_spared_by_deletions
 }
 
 #[test]
+fn tokens_survive_only_with_a_quorum_of_the_master_group() {
+    use polyfs_schema::security::{PublicKey, Rights, TokenRecord};
+    for (voters, tokens) in [(1, 1), (3, 0)] {
+        let (mut node, _) = survivor_with_clone();
+        let mut old = master::blank(&node, ROOT);
+        let token = TokenRecord {
+            rights: Rights {
+                volume: VolumeId::DEFAULT,
+                read_only: false,
+            },
+            issuer: PublicKey([1; 32]),
+            created: polyfs_schema::time::Timestamp::default(),
+            revoked: None,
+            sessions: [].into(),
+        };
+        old.tokens.insert(PublicKey([2; 32]), token);
+        let replica = polyfs_master::state::Replica {
+            node: node.node,
+            role: polyfs_master::entry::Role::Voter,
+        };
+        let group = polyfs_master::state::Group {
+            region: None,
+            epoch: Epoch(1),
+            replicas: [(ReplicaId(1), replica)].into(),
+            version: 1,
+            split: Vec::new(),
+        };
+        old.groups.insert(GroupId::MASTER, group);
+        node.master = old.pieces().collect();
+        let mut master = survivor(1, 1, PLACES, (1, 1)).replicas.remove(0);
+        (master.0.group, master.0.region) = (GroupId::MASTER, None);
+        master.0.voters = vec![(1..=voters).map(ReplicaId).collect()];
+        node.replicas.push(master);
+        let (plan, _) = plan(&[node], ROOT).unwrap();
+        let master = MasterState::from_pieces(plan.master).unwrap();
+        assert_eq!(master.tokens.len(), tokens);
+        assert_eq!(master.header.cluster, plan.cluster);
+    }
+}
+
+#[test]
 fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
     let (mut node, _) = survivor_with_clone();
     let mut data = survivor(1, 1, PLACES, (1, 1)).replicas.remove(0);

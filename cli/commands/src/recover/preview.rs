@@ -137,5 +137,9 @@ fn group(lost: &LostGroup, proposal: &Proposal) -> String {
             )
         }
     };
-    format!("{} ({kind}): {fate}", lost.group)
+    let tokens = match lost.space {
+        None => "; all tokens are deleted",
+        Some(_) => "",
+    };
+    format!("{} ({kind}): {fate}{tokens}", lost.group)
 }
