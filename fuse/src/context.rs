@@ -25,6 +25,7 @@ use crate::events::{Events, script};
 use crate::locking::locks::Locks;
 use crate::notify::invalidator::Invalidator;
 use crate::process::caller::Caller;
+use crate::process::privileges;
 use crate::protocol::capabilities::Features;
 use crate::protocol::convert::Numbers;
 use crate::protocol::errno::errno;
@@ -130,7 +131,16 @@ impl Context {
             }
             (outcome, _) => done(outcome),
         };
-        self.requests.call(request.into(), call, done);
+        let caller = request.into();
+        let Some(clearing) = privileges::clearing_for_tokens(&call) else {
+            return self.requests.call(caller, call, done);
+        };
+        let (requests, again) = (Arc::clone(&self.requests), call.clone());
+        self.requests
+            .call(caller, call, move |outcome| match outcome {
+                Err(FsError::NotPermitted) => requests.call_after(caller, clearing, again, done),
+                outcome => done(outcome),
+            });
     }
 
     /// A call whose reply has no content.

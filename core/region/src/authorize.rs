@@ -18,7 +18,7 @@ use polyfs_schema::security::Rights;
 use polyfs_schema::security::policy::{Target, requirement};
 
 use super::volume_boundary::volume_of;
-use super::{data, intent, session, slot};
+use super::{data, intent, privileges, session, slot};
 
 /// The numbers that a token may give a new directory. Zero is for volume roots, and a higher one could use up the numbers of
 /// a bucket that other volumes share.
@@ -77,7 +77,7 @@ pub(super) fn check(
             false => Verdict::Allow,
         });
     }
-    match requirement(&request.body) {
+    let verdict = match requirement(&request.body) {
         (Access::Cluster, _) => Ok(deny(request, FsError::NotPermitted)),
         (Access::Write, _) if rights.read_only && !planted!("read_only_token_writes") => {
             Ok(deny(request, FsError::ReadOnly))
@@ -85,7 +85,13 @@ pub(super) fn check(
         (_, Target::None) => Ok(Verdict::Allow),
         (_, Target::Chunk(chunk)) => check_chunk(state, rights, request, chunk),
         (_, Target::Inodes(inodes)) => check_inodes(state, rights, request, &inodes),
+    }?;
+    if verdict == Verdict::Allow && privileges::are_needed(state, &request.body)? {
+        // A retried operation may have needed none when it succeeded.
+        let earlier = slot::recorded(state, request.header.session, request.header.slot)?;
+        return Ok(earlier.map_or_else(|| deny(request, FsError::NotPermitted), Verdict::Respond));
     }
+    Ok(verdict)
 }
 
 fn deny(request: &Request, error: FsError) -> Verdict {
@@ -196,7 +202,7 @@ pub fn restrict_assertion(
     assertion: &mut Assertion,
 ) -> Result<(), KvError> {
     for mut hold in core::mem::take(&mut assertion.holds) {
-        if rights.read_only {
+        if rights.read_only || privileges::is_privileged(state, hold.ino)? {
             hold.kind = LeaseKind::Shared;
         }
         if volume_of(state, hold.ino)? == Some(rights.volume) {

@@ -58,6 +58,7 @@ pub mod old_pages;
 mod open_tail;
 pub mod orphan;
 mod plan;
+mod privileges;
 pub mod query;
 mod record;
 pub mod replica_read;

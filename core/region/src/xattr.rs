@@ -15,7 +15,7 @@ use polyfs_schema::vfs::XattrMode;
 use super::clock::EntryContext;
 use super::inode;
 
-const CAPABILITY: &[u8] = b"security.capability";
+pub(super) const CAPABILITY: &[u8] = b"security.capability";
 
 /// All of an inode's attributes: names and values.
 fn all(state: &dyn KvRead, ino: Ino) -> Result<Vec<(Name, Vec<u8>)>, KvError> {

@@ -31,6 +31,14 @@ pub enum FileKind {
     BlockDevice,
 }
 
+impl FileKind {
+    /// Whether it is a character or block device.
+    #[must_use]
+    pub const fn is_device(self) -> bool {
+        matches!(self, Self::CharDevice | Self::BlockDevice)
+    }
+}
+
 /// Set-user-id bit of a mode.
 pub const MODE_SUID: u16 = 0o4000;
 /// Set-group-id bit of a mode.
@@ -39,6 +47,12 @@ pub const MODE_SGID: u16 = 0o2000;
 pub const MODE_GROUP_EXEC: u16 = 0o010;
 /// All bits of a mode.
 pub const MODE_ALL: u16 = 0o7777;
+
+/// Whether a mode has a set-id bit that can change the identity of a process. Those of a directory cannot.
+#[must_use]
+pub const fn has_set_id(kind: FileKind, mode: u16) -> bool {
+    !matches!(kind, FileKind::Directory) && mode & (MODE_SUID | MODE_SGID) != 0
+}
 
 /// The mode after a write, chown or truncate has cleared the set-id bits. Directories keep theirs.
 #[must_use]
@@ -181,6 +195,15 @@ pub struct NewInode {
     pub target: Bytes,
 }
 
+impl NewInode {
+    /// Whether it gives rights on the hosts that mount it, so that a token cannot store it. A whiteout gives none.
+    #[must_use]
+    pub fn is_privileged(&self) -> bool {
+        let is_whiteout = self.kind == FileKind::CharDevice && self.rdev == 0;
+        has_set_id(self.kind, self.mode) || self.kind.is_device() && !is_whiteout
+    }
+}
+
 /// A new value for a file timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetTime {
@@ -210,4 +233,11 @@ pub struct SetAttr {
 impl SetAttr {
     /// As [`Self::gid`] of a file: keep the group, but clear privileges like any chown. Needs feature level 4.
     pub const SAME_GROUP: u32 = u32::MAX;
+
+    /// Whether it sets a set-id bit or changes the access to a device, which a token cannot do.
+    #[must_use]
+    pub fn is_privileged(&self, kind: FileKind) -> bool {
+        let changes_access = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();
+        self.mode.is_some_and(|mode| has_set_id(kind, mode)) || kind.is_device() && changes_access
+    }
 }

@@ -47,6 +47,18 @@ pub(crate) fn clear(ino: Ino, like_chown: bool, clear_sgid: bool) -> Call {
     }
 }
 
+/// The call after which `call` is repeated if it fails with EPERM: a token gets no lease to write a privileged program.
+pub(crate) fn clearing_for_tokens(call: &Call) -> Option<Call> {
+    match call {
+        Call::Open { ino, flags } if flags.write || flags.truncate => Some(ino),
+        Call::SetAttr {
+            ino, size: Some(_), ..
+        } => Some(ino),
+        _ => None,
+    }
+    .map(|ino| clear(*ino, true, false))
+}
+
 /// The call that must precede `call`, by [`loses_sgid`]. Such a bit grants nothing, so cached attributes suffice.
 pub(crate) fn prerequisite(client: &ClientHandle, caller: Caller, call: &Call) -> Option<Call> {
     let ino = match call {

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-JOBS = 150
+JOBS = 100
 ONE, TWO = map(Path, sys.argv[1:])
 
 

@@ -19,6 +19,7 @@ mod large_directories;
 mod locks;
 mod mkdir;
 mod posix;
+mod privileges;
 mod reads;
 mod recalls;
 mod rng;

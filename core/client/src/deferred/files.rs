@@ -116,6 +116,10 @@ fn set_attr(
     ownership::seal(layer, cx, ino);
     let time = layer.stamp(cx);
     let inode = ownership::own(layer, cx, ino)?;
+    // The leader refuses it from a token, which would discard the queue.
+    if set.is_privileged(inode.attr.kind) {
+        return Err(Miss::Ordinary);
+    }
     inode.set_attr(&set, time);
     let attr = inode.attr.clone();
     layer.queue.limit_mtime(ino, attr.mtime);

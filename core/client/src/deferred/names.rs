@@ -153,7 +153,8 @@ pub(super) fn make(
     let is_dir = kind == FileKind::Directory;
     // The ordinary path spreads the top level over the regions.
     let is_scattered = is_dir && cx.metadata.hints.paths.root == Some(dir);
-    if context.temporary || is_scattered || new.target.len() > SYMLINK_BYTES_MAX {
+    let may_be_refused = new.is_privileged() || new.target.len() > SYMLINK_BYTES_MAX;
+    if context.temporary || is_scattered || may_be_refused {
         return Err(Miss::Ordinary);
     }
     let (parent, None) = resolve(layer, cx, id, (dir, name))? else {

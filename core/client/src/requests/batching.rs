@@ -66,7 +66,8 @@ pub(crate) fn join_set_attr(
     set: &SetAttr,
 ) -> bool {
     let follower = Follower::SetAttr(call, set.clone());
-    join(cx, ino, FollowUp::SetAttr(set.clone()), follower)
+    // The leader refuses a token's whole batch if it sets a set-id bit.
+    !set.is_privileged(FileKind::Regular) && join(cx, ino, FollowUp::SetAttr(set.clone()), follower)
 }
 
 /// Adds a call's create to a lingering request from the same directory, and returns whether it did. Any other mutation
@@ -117,18 +118,17 @@ fn as_follow_up(op: &MetaOp) -> Option<FollowUp> {
     else {
         return None;
     };
-    (new.kind == FileKind::Regular && *lease == Some(LeaseKind::Exclusive)).then(|| {
-        FollowUp::Create {
-            dir: *dir,
-            salt: *salt,
-            name: name.clone(),
-            new: new.clone(),
-            umask: if let MetaOp::MakeWithUmask { umask, .. } = op {
-                *umask
-            } else {
-                0
-            },
-        }
+    let is_plain = new.kind == FileKind::Regular && !new.is_privileged();
+    (is_plain && *lease == Some(LeaseKind::Exclusive)).then(|| FollowUp::Create {
+        dir: *dir,
+        salt: *salt,
+        name: name.clone(),
+        new: new.clone(),
+        umask: if let MetaOp::MakeWithUmask { umask, .. } = op {
+            *umask
+        } else {
+            0
+        },
     })
 }
 

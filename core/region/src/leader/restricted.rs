@@ -10,12 +10,13 @@ use super::leases::context::LeaseContext;
 use super::parts::Parts;
 use super::pending::{Job, Restricted};
 use crate::authorize::{self, Verdict};
+use crate::privileges;
 
 /// Passes the request on or responds to it. `is_current`: a read index was confirmed after it arrived.
 pub(super) fn authorize(
     parts: &mut Parts,
     cx: &mut LeaseContext<'_>,
-    restricted: Restricted,
+    mut restricted: Restricted,
     is_current: bool,
 ) -> Result<(), KvError> {
     let (asker, request) = (restricted.incoming.asker, &restricted.incoming.request);
@@ -26,7 +27,10 @@ pub(super) fn authorize(
         return Ok(());
     }
     match authorize::check(cx.state, restricted.rights, request)? {
-        Verdict::Allow => return admission::admit(parts, cx, restricted.incoming),
+        Verdict::Allow => {
+            privileges::strip(cx.state, &mut restricted.incoming.request.body)?;
+            return admission::admit(parts, cx, restricted.incoming);
+        }
         Verdict::Respond(answer) => cx.env.respond(asker, answer),
         Verdict::Missing if is_current => {
             cx.env.respond(asker, Answer::Meta(Err(FsError::NotFound)));

@@ -183,6 +183,23 @@ fn secret(context: &Context) -> Result<Measurement> {
     Ok(Measurement::count(refusals, "refusals", ""))
 }
 
+/// Root on a token's mount leaves nothing that root's mount of the volume would honour.
+fn no_privileges(context: &Context, cluster: &Cluster, guest: &Path) -> Result<()> {
+    let server = cluster.mount_with("server", &["--volume", "app"])?;
+    let script = r#"
+        cd "$1"
+        for it in written truncated; do install -m 6755 /bin/true "$2/$it"; done
+        echo x >>written && truncate -s 1 truncated || exit 1
+        install -m 4755 /bin/true program 2>/dev/null && exit 1
+        mknod -m 666 device c 1 3 2>/dev/null && exit 1
+        mkdir shared && chmod 2775 shared && cmp program /bin/true || exit 1
+        find "$2" ! -type d '(' -perm /6000 -o -type c ')'
+    "#;
+    let found = context.bash("privileges", script, &[guest, &server.point], LIMIT)?;
+    ensure!(found.trim().is_empty(), "a token has stored {found}");
+    server.stop().map(drop)
+}
+
 fn tokens(context: &Context) -> Result<Measurement> {
     let cluster = single_node(context)?;
     cluster.ask(&["volume", "create", "app"], LIMIT)?;
@@ -212,6 +229,8 @@ fn tokens(context: &Context) -> Result<Measurement> {
         written == Err(ErrorKind::ReadOnlyFilesystem),
         "a read-only token got {written:?}"
     );
+
+    no_privileges(context, &cluster, &writer.point)?;
 
     context.directory("mnt")?;
     let with_token = |words: &[&str]| {
