@@ -16,7 +16,7 @@ const CACHE_BYTES_MIN: u64 = 64 << 20;
 pub struct MountOptions {
     #[command(flatten)]
     timeout: ExplicitTimeout,
-    /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
+    /// Make close() wait until the file is durable on a deferred or exclusive volume too, as it does on all others.
     #[arg(long)]
     sync_on_close: bool,
     /// Raise inotify events for the changes of other mounts, even if the volume has --notify=false.

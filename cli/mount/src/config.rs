@@ -58,7 +58,7 @@ pub struct MountConfig {
 pub struct ClientSettings {
     /// A system call fails after this long without progress. `None` waits forever. See also [`Self::VOLUME_TIMEOUT`].
     pub timeout: Option<Duration>,
-    /// Whether `close()` waits until the file is durable.
+    /// Whether `close()` waits until the file is durable on a deferred or exclusive volume too.
     pub sync_on_close: bool,
 }
 

@@ -50,6 +50,8 @@ pub(super) struct Env {
     pub(super) forces_deferral: bool,
     /// Requests wait until the mount knows which of its programs were replaced during an absence (P22).
     pub(super) awaits_takeover_check: bool,
+    /// The mount outlives this process, so nothing that close(2) has acknowledged may be only in its memory.
+    pub(super) has_keeper: bool,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
@@ -76,6 +78,7 @@ impl Env {
             follows_volume_timeout: false,
             forces_deferral: false,
             awaits_takeover_check: false,
+            has_keeper: false,
             era: MountEra::default(),
             rng: Rng::new(seed),
             out: VecDeque::new(),

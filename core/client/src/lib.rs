@@ -218,7 +218,7 @@ impl Client {
         self.parts.env.volume_settings
     }
 
-    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    /// Makes close(2) of every descriptor that writes wait until its file is durable, on deferred and exclusive volumes too.
     pub const fn set_sync_on_close(&mut self, enabled: bool) {
         self.parts.files.set_sync_on_close(enabled);
     }

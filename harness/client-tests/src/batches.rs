@@ -18,10 +18,10 @@ use polyfs_schema::request::{Answer, ChunkName, MetaOp, Refusal, RequestBody};
 use polyfs_schema::security::Rights;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, LockOwner, OpenFlags, Outcome, RenameMode, Reply};
-use polyfs_schema::volume::{Allowance, QuotaSource, Usage};
+use polyfs_schema::volume::{Allowance, QuotaSource, Setting, Usage, VolumeSettings};
 
 use crate::calls::{self, File, new_inode};
-use crate::cluster::{Cluster, META, Packet, ROOT, SALT};
+use crate::cluster::{Cluster, Config, META, Packet, ROOT, SALT};
 
 const LINGER: Duration = Duration::from_millis(2);
 const ARCHIVED: Timestamp = Timestamp {
@@ -32,7 +32,11 @@ const INLINE: usize = 4096;
 const CHUNKED: usize = 9000;
 
 fn setup_at(level: Level) -> Cluster {
-    let mut cluster = Cluster::at(level);
+    // Only on an exclusive volume does a write-back outlast close(2), so that a create can join it.
+    let mut cluster = Cluster::new(Config {
+        settings: VolumeSettings::default().with(Setting::Exclusive, true),
+        ..Config::at(level)
+    });
     // The first file admits the session.
     let file = written(&mut cluster, "first", 1);
     fsync(&mut cluster, file).unwrap();
@@ -253,6 +257,20 @@ fn a_checkout_needs_one_metadata_entry_per_file() {
                 .iter()
                 .all(|ino| stored(cluster, *ino).size == len as u64)
         );
+    }
+}
+
+#[test]
+fn on_a_shared_volume_close_commits_the_file_and_a_checkout_needs_one_more_entry_for_each() {
+    for (len, each) in [(INLINE, 2), (CHUNKED, 3)] {
+        let cluster = &mut setup();
+        cluster.clients[0].set_volume_settings(VolumeSettings::default());
+        for number in 0..20 {
+            let ino = closed(cluster, &format!("n{number}"), len);
+            assert_eq!(stored(cluster, ino).size, len as u64);
+        }
+        cluster.pass(LINGER);
+        assert_eq!(entries(cluster), 20 * each);
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::place::{Ino, Place, Salt};
-use polyfs_schema::vfs::{AllocateMode, Call, LockOwner, Outcome, Reply};
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, LockOwner, Outcome, Reply};
 use serde::{Deserialize, Serialize};
 
 /// One mount of a test.
@@ -187,7 +187,10 @@ impl History {
 
     /// Records that a mount has lost uncommitted changes of an inode. Its open handles will return EIO.
     pub fn lost(&mut self, client: ClientId, ino: Ino) {
-        let since = self.unsynced_since(client, ino);
+        self.lost_since(client, ino, self.unsynced_since(client, ino, false));
+    }
+
+    fn lost_since(&mut self, client: ClientId, ino: Ino, since: Option<u64>) {
         // The event spans a step even if nothing was unsynced: the search would never place one of zero length.
         self.steps += 2;
         self.events.push(Event {
@@ -203,13 +206,30 @@ impl History {
         });
     }
 
+    fn is_writable(&self, client: ClientId, handle: Handle) -> bool {
+        let mut own = self.events.iter().filter(|event| event.client == client);
+        own.any(|event| match (&event.call, &event.ended) {
+            (
+                Call::Open { flags, .. } | Call::Create { flags, .. },
+                Some((_, Ok(Reply::Opened(opened) | Reply::Created(_, opened)))),
+            ) => *opened == handle && flags.write,
+            _ => false,
+        })
+    }
+
     /// The start of the first change of an inode's content that no sync by its mount has covered.
-    fn unsynced_since(&self, client: ClientId, ino: Ino) -> Option<u64> {
+    fn unsynced_since(&self, client: ClientId, ino: Ino, close_syncs: bool) -> Option<u64> {
         let mut since = None;
         for event in self.events.iter().filter(|event| event.client == client) {
             let (synced, changes) = match &event.call {
                 Call::Sync { ino: of, .. } if *of == ino => {
                     (matches!(event.ended, Some((_, Ok(_)))), false)
+                }
+                Call::Flush {
+                    ino: of, handle, ..
+                } if *of == ino && close_syncs => {
+                    let is_closed = matches!(event.ended, Some((_, Ok(_))));
+                    (is_closed && self.is_writable(client, *handle), false)
                 }
                 Call::Write { ino: of, .. } | Call::Allocate { ino: of, .. } => (false, *of == ino),
                 Call::SetAttr { ino: of, size, .. } => (false, *of == ino && size.is_some()),
@@ -236,6 +256,11 @@ impl History {
 
     /// Records a mount's crash. All, some or none of its unsynced writes took effect.
     pub fn died(&mut self, client: ClientId) {
+        self.died_with(client, false);
+    }
+
+    /// As [`Self::died`]. With `close_syncs`, the successful close of a writable handle counts as an fsync.
+    pub fn died_with(&mut self, client: ClientId, close_syncs: bool) {
         let mut written = BTreeSet::new();
         for event in self.events.iter().filter(|event| event.client == client) {
             match (&event.call, &event.ended) {
@@ -253,8 +278,8 @@ impl History {
             }
         }
         for ino in written {
-            if self.unsynced_since(client, ino).is_some() {
-                self.lost(client, ino);
+            if let since @ Some(_) = self.unsynced_since(client, ino, close_syncs) {
+                self.lost_since(client, ino, since);
             }
         }
         // The loss covers the possible effects of its last writes, because the next lease holder fences them.

@@ -103,7 +103,7 @@ pub(crate) struct ContentCache {
     pub(super) prefetch: PrefetchState,
     pub(crate) disk: DiskLookups,
     pub(super) barriers: Barriers,
-    /// close(2) of a descriptor that writes waits for write-back.
+    /// close(2) of a descriptor that writes always waits for write-back, and for the deferred queue.
     pub(super) sync_on_close: bool,
     /// Files with writers that wait for memory.
     pub(super) stalled: SortedSet<Ino>,

@@ -4,8 +4,10 @@ use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
 use polyfs_schema::request::{Grant, LeaseKind};
 use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome, Reply};
+use polyfs_schema::volume::Setting;
 
 use super::cache::OpenHandle;
 use super::context::ContentContext;
@@ -208,8 +210,16 @@ pub(crate) fn sync_call(
     }
 }
 
-/// close(2) starts write-back. It waits for it, and returns `None`, when space is low (many programs check no later
-/// result), when the file's old content was truncated away, and with sync-on-close.
+/// Whether acknowledged writes may stay buffered after close(2), as on a local disk. On a shared volume, another writer
+/// would make the mount discard them after an absence. Under a keeper, a crash of the worker would lose them.
+fn may_outlast_close(cx: &ContentContext<'_>) -> bool {
+    let is_alone = cx.env.volume_settings.has(Setting::Exclusive) && !cx.env.has_keeper;
+    (is_alone || planted!("close_skips_write_back")) && !cx.files.sync_on_close
+}
+
+/// close(2) starts write-back, and returns `None` if it waits for it. That of a writable handle does, unless the writes
+/// [may outlast it](may_outlast_close) and replace no truncated content. When space is low, every close waits: many programs
+/// check no later result.
 pub(crate) fn flush(
     cx: &mut ContentContext<'_>,
     id: CallId,
@@ -228,13 +238,11 @@ pub(crate) fn flush(
         return Some(Err(error));
     }
     let writes = cx.files.check_access(handle, ino, true).is_ok();
+    let waits = !may_outlast_close(cx);
     let file = cx.files.by_ino.get_mut(&ino);
     let unsaved = file.filter(|file| file.back.committed < file.back.last_data_write);
     match unsaved {
-        Some(file)
-            if cx.session.is_low_on_space()
-                || (writes && (file.rewritten || cx.files.sync_on_close)) =>
-        {
+        Some(file) if cx.session.is_low_on_space() || (writes && (waits || file.rewritten)) => {
             file.back.syncs.push(SyncWaiter {
                 id,
                 target: file.back.last_data_write,

@@ -5,6 +5,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, RenameMode, Reply};
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use super::cluster::{ROOT, kind_of};
 use super::content::{BOTH, create, open, sync, write};
@@ -119,9 +120,11 @@ fn a_mount_sync_times_out_in_an_outage() {
 }
 
 #[test]
-fn close_waits_with_sync_on_close() {
-    for (enabled, saved) in [(false, 0), (true, 3)] {
+fn close_waits_on_a_shared_volume_and_with_sync_on_close() {
+    for (is_exclusive, enabled, saved) in [(false, false, 3), (true, false, 0), (true, true, 3)] {
         let (mut net, file) = unsaved_file();
+        let settings = VolumeSettings::default().with(Setting::Exclusive, is_exclusive);
+        net.clients[0].set_volume_settings(settings);
         net.clients[0].set_sync_on_close(enabled);
         close(&mut net, file);
         assert_eq!(saved_size(&net, file.0), saved);
@@ -131,6 +134,7 @@ fn close_waits_with_sync_on_close() {
 #[test]
 fn close_waits_after_truncation() {
     let (mut net, (ino, _)) = unsaved_file();
+    net.clients[0].set_volume_settings(VolumeSettings::default().with(Setting::Exclusive, true));
     sync(&mut net, 0, ino);
     let file = (
         ino,

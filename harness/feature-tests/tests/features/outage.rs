@@ -172,7 +172,10 @@ pub(super) async fn change(
             true => model.tree.apply_perhaps(id, create),
             false => model.tree.apply(id, create),
         }
-        model.tree.apply_perhaps(id, write);
+        match model.is_deferred || model.is_exclusive {
+            true => model.tree.apply_perhaps(id, write),
+            false => model.tree.apply(id, write),
+        }
         created.push((id, path.clone()));
     }
     Unsynced {

@@ -225,6 +225,11 @@ impl World {
         }
     }
 
+    /// Whether the mount's closes were durable. That of a handle which a loss has revoked promises nothing.
+    pub(super) fn close_syncs(&self, client: ClientId) -> bool {
+        self.deferral.is_none() && self.clients.get(&client).is_some_and(|it| !it.lost)
+    }
+
     /// A crash excuses a lost tail only if the mount had changes queued.
     pub(super) fn crash_deferral(&mut self, client: ClientId) {
         if let Some(deferral) = self.deferral.as_mut().filter(|it| it.has_queued(client)) {

@@ -736,7 +736,7 @@ impl World {
             .get_mut(&mount)
             .expect("any of the mounts")
             .die();
-        self.history.died(mount);
+        self.history.died_with(mount, self.close_syncs(mount));
         self.crash_deferral(mount);
         self.mark("mount died");
         let last = self.clients.keys().next_back().map_or(0, |last| last.0);
