@@ -18,7 +18,6 @@ use crate::status::{Code, Result, missing, require};
 pub struct Controller {
     dir: HostDir,
     volumes: InFlight,
-    defers_metadata: bool,
 }
 
 impl Controller {
@@ -27,15 +26,7 @@ impl Controller {
         Self {
             dir,
             volumes: InFlight::default(),
-            defers_metadata: false,
         }
-    }
-
-    /// With true, deferred metadata is the default whatever the cluster's `default_metadata`.
-    #[must_use]
-    pub const fn deferring_metadata(mut self, defers: bool) -> Self {
-        self.defers_metadata = defers;
-        self
     }
 
     /// `CreateVolume`. The cluster continues a clone that outlasts the call.
@@ -46,9 +37,6 @@ impl Controller {
         let name = &request.name;
         require("name", name)?;
         let mut plan = Plan::new(request)?;
-        if self.defers_metadata {
-            plan.defer_by_default();
-        }
         let range = request.capacity_range.clone().unwrap_or_default();
         let command = |options: &Options| {
             let words = options::create_command(name, options);

@@ -68,6 +68,11 @@ impl Plan {
             let value = is_exclusive.to_string();
             options.entry(EXCLUSIVE.into()).or_insert(value);
         }
+        // A shared clone would inherit a mode that its own class has not chosen.
+        if !is_exclusive && options.contains_key(FROM) {
+            let metadata = options.entry("metadata".into());
+            metadata.or_insert_with(|| "durable".into());
+        }
         if let Some(size) = quota(&request.capacity_range.clone().unwrap_or_default())? {
             options.insert("size".into(), size.to_string());
         }
@@ -78,14 +83,6 @@ impl Plan {
             is_exclusive,
             context: opt_out.into_iter().collect(),
         })
-    }
-
-    /// Defers metadata, unless a parameter chooses the mode or a clone inherits it.
-    pub(crate) fn defer_by_default(&mut self) {
-        if !self.options.contains_key(FROM) {
-            let metadata = self.options.entry("metadata".into());
-            metadata.or_insert_with(|| "deferred".into());
-        }
     }
 }
 
@@ -189,16 +186,16 @@ mod tests {
     }
 
     #[test]
-    fn a_default_metadata_mode_yields_to_a_parameter_and_to_a_source() {
-        let modes = |parameters: &[(&str, &str)]| {
-            let mut plan = Plan::new(&request(&[MultiNodeMultiWriter], parameters)).unwrap();
-            let before = plan.options.get("metadata").cloned();
-            plan.defer_by_default();
-            [before, plan.options.remove("metadata")].map(Option::unwrap_or_default)
+    fn a_shared_volume_defers_metadata_only_by_its_own_parameter() {
+        let mode = |access, parameters: &[(&str, &str)]| {
+            let mut plan = Plan::new(&request(&[access], parameters)).unwrap();
+            plan.options.remove("metadata").unwrap_or_default()
         };
-        assert_eq!(modes(&[]), ["", "deferred"]);
-        assert_eq!(modes(&[("metadata", "durable")]), ["durable"; 2]);
-        assert_eq!(modes(&[(FROM, "db")]), [""; 2]);
+        let (source, chosen) = ((FROM, "db"), ("metadata", "deferred"));
+        assert_eq!(mode(MultiNodeMultiWriter, &[]), "");
+        assert_eq!(mode(MultiNodeMultiWriter, &[source]), "durable");
+        assert_eq!(mode(MultiNodeMultiWriter, &[source, chosen]), "deferred");
+        assert_eq!(mode(Mode::SingleNodeWriter, &[source]), "");
     }
 
     #[test]

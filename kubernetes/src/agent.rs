@@ -23,7 +23,7 @@ use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
 use crate::objects::{Node, Strings};
 use crate::pods::LocalPods;
-use crate::{HOST_DIR, dead_mounts, defaults, guard, leader, registration, report, settings};
+use crate::{HOST_DIR, dead_mounts, guard, leader, registration, report, settings};
 
 /// A copy of the Secret, which commands can try against the other nodes.
 const SECRET_FILE: &str = "/run/polyfs-secret";
@@ -125,9 +125,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         let parent = endpoint.parent().expect("the socket is in a directory");
         fs::create_dir_all(parent)?;
         fs::set_permissions(parent, fs::Permissions::from_mode(0o700))?;
-        // The settings of an existing cluster are not the agents' to change.
-        let is_external = !config.waypoints.is_empty();
-        let controller = Arc::new(Controller::new(dir.clone()).deferring_metadata(is_external));
+        let controller = Arc::new(Controller::new(dir.clone()));
         let pods = LocalPods {
             api: api.clone(),
             node_name: node.clone(),
@@ -135,12 +133,6 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         };
         let workloads = Box::new(pods.clone());
         let services = Services::new(dir.clone(), node.clone(), controller.clone(), workloads);
-        let lead = async {
-            if !is_external {
-                defaults::until_applied(dir).await;
-            }
-            leader::run(api, dir, config, &controller).await;
-        };
         let (csi, kubelet) = (socket::listen(&endpoint)?, socket::listen(registration)?);
         tokio::select! {
             () = grpc::serve(csi, Arc::new(services)) => {}
@@ -148,7 +140,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
             () = dead_mounts::watch(&pods, dir) => {}
             () = report::run(dir) => {}
             () = guard::run(api, dir, &config.node_name, config.node_ip) => {}
-            () = lead => {}
+            () = leader::run(api, dir, config, &controller) => {}
         }
         Ok(())
     };

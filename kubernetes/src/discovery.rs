@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Kind};
 use crate::objects::{COMPONENT_LABEL, Data, Node, Pod, Volume};
-use crate::{defaults, provisioner};
+use crate::provisioner;
 
 const SECRET: &str = "polyfs";
 const SECRET_KEY: &str = "secret";
@@ -29,8 +29,8 @@ const CLAIM: &str = "polyfs-bootstrap";
 const CLAIM_KEY: &str = "host-id";
 /// Maps node names to IP addresses.
 const WAYPOINTS: &str = "polyfs-waypoints";
-const MARKER: &str = "polyfs-cluster";
-const MARKER_NAMESPACE: &str = "kube-system";
+pub(crate) const MARKER: &str = "polyfs-cluster";
+pub(crate) const MARKER_NAMESPACE: &str = "kube-system";
 /// With the host itself, these stay within the 16 waypoints that a node accepts.
 const WAYPOINTS_MAX: usize = 7;
 /// How long an empty node leaves the creation of a secret or claim to the members of an earlier installation.
@@ -134,7 +134,6 @@ impl<'a> Discovery<'a> {
         let is_member = self.dir.has_joined();
         if is_member {
             self.create_marker().await?;
-            defaults::apply(self.dir).await?;
             self.restore_secret().await?;
         }
         if address.is_some() {
@@ -155,11 +154,6 @@ impl<'a> Discovery<'a> {
             "waiting for the first storage node; {}",
             self.total_loss_advice()
         );
-        match settings.bootstrap {
-            true if hosts.is_empty() => defaults::request(self.dir)?,
-            false if !is_member => defaults::cancel(self.dir)?,
-            _ => {}
-        }
         hosts.extend(address);
         settings.address = address;
         let waypoint = |host| SocketAddr::new(host, WAYPOINT_PORT).to_string();

@@ -12,7 +12,9 @@ use crate::api::{Api, Kind};
 use crate::cache::{Cache, Caches};
 use crate::failover::Failover;
 use crate::lease::Election;
-use crate::{budget, claim_records, deleted_nodes, discovery, guard_scheduler, provisioner};
+use crate::{
+    budget, claim_records, defaults, deleted_nodes, discovery, guard_scheduler, provisioner,
+};
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -29,6 +31,13 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             nodes: Cache::new(Kind::NODE),
         };
         let failover = Failover::new(api, dir, &caches, config.fails_over);
+        let provision = async {
+            // The settings of an existing cluster are not the agents' to change.
+            if config.waypoints.is_empty() {
+                defaults::reset_cluster(api, dir).await;
+            }
+            provisioner::run(api, dir, &caches, controller).await;
+        };
         // Leaving this drops all work in progress, and kills its commands.
         tokio::select! {
             biased;
@@ -40,7 +49,8 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             () = caches.claims.run(api) => {}
             () = caches.volumes.run(api) => {}
             () = caches.nodes.run(api) => {}
-            () = provisioner::run(api, dir, &caches, controller) => {}
+            () = provision => {}
+            () = defaults::convert_claims(api, dir, &caches.volumes) => {}
             () = provisioner::sources::protect(api, &caches.claims, &caches.volumes) => {}
             () = claim_records::run(dir, &caches.claims, &caches.volumes) => {}
             () = budget::run(api, dir, &caches.nodes) => {}

@@ -26,8 +26,6 @@ pub enum Entry {
     HostId,
     /// Exists once this host's node has been a member of a cluster.
     Joined,
-    /// Exists from before this host bootstraps a cluster until the agent has set that cluster's defaults.
-    NewCluster,
     /// The last known list of volumes.
     Catalog,
     /// The path of the Docker engine's data directory.
@@ -81,7 +79,6 @@ impl HostDir {
             Entry::MountConfig => "mount.toml",
             Entry::HostId => "host-id",
             Entry::Joined => "joined",
-            Entry::NewCluster => "new-cluster",
             Entry::Catalog => "volumes.json",
             Entry::EngineRoot => "engine-root",
             Entry::NodeData => "node",

@@ -25,6 +25,7 @@ pub struct VolumeInfo {
     pub size: Option<i64>,
     pub used_bytes: i64,
     pub exclusive: bool,
+    metadata: String,
     /// The host whose session holds an exclusive volume.
     pub writer: Option<String>,
     /// Only [`find`] reports it, and only if it is known.
@@ -53,6 +54,10 @@ impl VolumeInfo {
     /// False only if it is known to have started empty.
     pub fn may_be_clone(&self) -> bool {
         self.origin.as_ref().is_none_or(|it| it.volume.is_some())
+    }
+
+    pub fn defers_metadata(&self) -> bool {
+        self.metadata == "deferred"
     }
 
     /// Whether it can be mounted.

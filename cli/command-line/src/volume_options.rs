@@ -220,7 +220,8 @@ pub struct Modes {
     /// default_metadata, unless it is exclusive and so deferred.
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub metadata: Option<MetadataMode>,
-    /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again.
+    /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again, and makes its
+    /// metadata durable unless --metadata is given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     exclusive: Option<bool>,
     /// Fail system calls with EIO after this long without progress: such as 5min, `never`, or `default`, which is never.
@@ -248,8 +249,8 @@ pub enum Preset {
 pub enum MetadataMode {
     /// Before the call returns.
     Durable,
-    /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed mount loses its last changes
-    /// and blocks their directories for 10 s.
+    /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed or partitioned machine loses
+    /// its last changes and blocks their directories for 10 s.
     Deferred,
 }
 

@@ -186,16 +186,36 @@ def check_abandoned_pod(node: Node) -> None:
 
 
 def check_default_metadata() -> None:
-    polyfs("settings set default_metadata durable")
-    apply(claim("durable", RWX), claim("database", RWO))
-    names = [volume_of("durable"), volume_of("database")]
+    fast = storage_class("fast", parameters={"metadata": "deferred"})
+    asked = claim("asked", RWX, storageClassName="fast")
+    apply(fast, claim("durable", RWX), claim("database", RWO), asked)
+    names = [volume_of(it) for it in ("durable", "database", "asked")]
     until(
-        "both claims are provisioned",
+        "the claims are provisioned",
         lambda: all(request("GET", f"persistentvolumes/{it}") for it in names),
     )
-    found = volumes()
-    assert [found[it]["metadata"] for it in names] == ["durable", "deferred"]
-    passed("claims follow default_metadata as the command does")
+
+    def modes() -> list[str]:
+        found = volumes()
+        return [found[it]["metadata"] for it in names]
+
+    assert modes() == ["durable", "deferred", "deferred"]
+    passed("only an exclusive claim defers metadata by default")
+
+    # Release 0.4.0 left this. The next leader resets the setting.
+    polyfs(f"volume set {names[0]} --metadata deferred")
+    polyfs("settings set default_metadata deferred")
+    sh(f"""kubectl annotate pv {" ".join(names)} polyfs/defaults-
+        kubectl -n kube-system annotate configmap polyfs-cluster polyfs/defaults-""")
+    until(
+        "the volumes are checked",
+        lambda: all(
+            "polyfs/defaults" in get("persistentvolumes", it)["metadata"]["annotations"]
+            for it in names
+        ),
+    )
+    assert modes() == ["durable", "deferred", "deferred"]
+    passed("an upgrade converts the shared claim that did not ask for deferral")
 
 
 def check_deletion_guards() -> None:
@@ -245,7 +265,7 @@ def check_claims() -> None:
     shared, kept = found[volume_of("shared")], found[volume_of("kept")]
     assert (shared["size"], shared["metadata"], shared["exclusive"]) == (
         8 << 20,
-        "deferred",
+        "durable",
         False,
     )
     assert (kept["files"], kept["exclusive"], kept["writer"]) == (
@@ -316,6 +336,15 @@ def basics(node: Node) -> None:
     sh("kubectl -n polyfs rollout restart ds/polyfs-agent")
     sh("kubectl -n polyfs rollout status ds/polyfs-agent --timeout 200s")
     check_writer()
+    until(
+        "the new leader has reset default_metadata",
+        lambda: (
+            "durable"
+            in output(
+                "kubectl -n polyfs exec ds/polyfs-agent -- polyfs settings get default_metadata"
+            )
+        ),
+    )
     kept = volume_of("kept")
     sh("kubectl delete pods,pvc --all --wait=false")
     await_cleanup(node, kept)
@@ -452,7 +481,7 @@ def external(node: Node) -> None:
     install()
     await_agents(1)
     assert not node.processes("polyfs", "node")
-    assert volumes()[volume_of("shared")]["metadata"] == "deferred"
+    assert volumes()[volume_of("shared")]["metadata"] == "durable"
     passed("a node mounts an existing cluster, and stores nothing")
 
     agent = "kubectl -n polyfs exec -i ds/polyfs-agent -- polyfs volume"

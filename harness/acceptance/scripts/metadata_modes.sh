@@ -43,6 +43,12 @@ creates durable careful --exclusive --metadata durable
 creates durable careful --exclusive
 "$polyfs" volume set plain --exclusive
 has durable plain
+"$polyfs" volume clone exclusive shared --exclusive=false
+has durable shared
+"$polyfs" volume clone exclusive asked --exclusive=false --metadata deferred
+has deferred asked
+"$polyfs" volume set exclusive --exclusive=false
+has durable exclusive
 
 [ "$("$polyfs" settings get default_metadata)" = durable ]
 code=0

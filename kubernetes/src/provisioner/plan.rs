@@ -15,6 +15,9 @@ pub(super) const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The ID of the Kubernetes cluster that provisioned a PersistentVolume. A backup tool copies it to other clusters.
 pub(super) const ORIGIN: &str = "polyfs/kubernetes-cluster";
+/// Marks an object whose volume, or whose cluster, defers no metadata merely because an earlier release did so by default.
+pub(crate) const DEFAULTS: &str = "polyfs/defaults";
+pub(crate) const DEFAULTS_VERSION: &str = "2";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClaimAction {

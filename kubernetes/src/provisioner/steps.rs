@@ -127,6 +127,7 @@ impl<'a> Steps<'a> {
         let mut volume = persistent_volume(claim, &class);
         volume["spec"]["csi"]["volumeAttributes"] = json!(created.volume_context);
         volume["metadata"]["annotations"][ORIGIN] = self.cluster_id().await?.into();
+        volume["metadata"]["annotations"][plan::DEFAULTS] = plan::DEFAULTS_VERSION.into();
         let record =
             claim_records::record_of(claim, &serde_json::from_value::<Volume>(volume.clone())?);
         // Commands accept the claim's name as soon as it is bound. After a failure, the leader adds it later.

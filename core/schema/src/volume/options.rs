@@ -93,9 +93,12 @@ impl SettingChoices {
         Self { switches, timeout }
     }
 
-    /// `base` with the chosen parts.
+    /// `base` with the chosen parts. An exclusive volume that becomes shared stops deferring metadata, unless that is chosen.
     #[must_use]
-    pub fn over(&self, base: VolumeSettings) -> VolumeSettings {
+    pub fn over(&self, mut base: VolumeSettings) -> VolumeSettings {
+        if base.has(Setting::Exclusive) && self.switches.contains(&(Setting::Exclusive, false)) {
+            base = base.with(Setting::DeferredMetadata, false);
+        }
         base.with_all(&self.switches)
             .with_timeout(self.timeout.unwrap_or(base.timeout()))
     }
@@ -151,6 +154,26 @@ impl VolumeOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_that_becomes_shared_defers_metadata_only_if_that_is_chosen() {
+        use Setting::{DeferredMetadata, Exclusive, Notify};
+        let shared = VolumeSettings::default().with(DeferredMetadata, true);
+        let exclusive = shared.with(Exclusive, true);
+        for (base, switches, defers) in [
+            (exclusive, &[(Exclusive, false)][..], false),
+            (
+                exclusive,
+                &[(DeferredMetadata, true), (Exclusive, false)],
+                true,
+            ),
+            (exclusive, &[(Notify, true)], true),
+            (shared, &[(Exclusive, false)], true),
+        ] {
+            let after = SettingChoices::new(switches, None).over(base);
+            assert_eq!(after.has(DeferredMetadata), defers, "{switches:?}");
+        }
+    }
 
     #[test]
     fn names_are_safe_as_file_names() {
