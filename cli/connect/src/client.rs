@@ -91,6 +91,16 @@ pub fn import(
     polyfs_driver::import_through(access, config, record)
 }
 
+/// Creates the client that commits a crashed one's deferred changes. See [`polyfs_driver::rescue_through`].
+#[inline(never)]
+pub fn rescue(
+    access: &ClusterAccess,
+    config: ClientConfig,
+    records: &[Vec<u8>],
+) -> Result<ClientHandle, ImportError> {
+    polyfs_driver::rescue_through(access, config, records)
+}
+
 /// A volume as the reachable nodes have it.
 pub type StaleVolume = Arc<polyfs_driver::StaleVolume<TokioRuntime>>;
 

@@ -23,7 +23,7 @@ const PACKET_BYTES_MAX: usize = 128 << 10;
 /// JSON needs up to six bytes for a character.
 const ERROR_CHARS_MAX: usize = PACKET_BYTES_MAX / 8;
 
-/// From the keeper. A worker's first command is `Mount`, `Recover`, `Upgrade` or `ReportLoss`.
+/// From the keeper. A worker's first command is `Mount`, `Recover`, `Upgrade`, `ReportLoss` or `Rescue`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Mount,
@@ -43,6 +43,8 @@ pub(crate) enum Command {
     Stop,
     /// Tell the master that the last worker has lost writes, and exit.
     ReportLoss(Inheritance),
+    /// Commit the last worker's deferred changes, and exit. Carries the connection's descriptors.
+    Rescue(Inheritance),
 }
 
 /// From a worker.

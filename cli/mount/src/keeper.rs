@@ -27,6 +27,8 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// A mount that ends after a crash waits this long for the master to record its loss.
 const REPORT_LIMIT: Duration = Duration::from_secs(5);
+/// And this long for the crashed worker's deferred changes to commit.
+const RESCUE_LIMIT: Duration = Duration::from_secs(30);
 /// How often a keeper checks on a mount that lacks a worker or a socket.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -253,6 +255,12 @@ impl Keeper {
             self.inputs.announce_saving(true).await;
         }
         self.connection.detach()?;
+        if self.connection.has_deferred_changes()? {
+            let rescue = Command::Rescue(self.inheritance.clone());
+            if let Err(error) = self.run_once(&rescue, RESCUE_LIMIT).await {
+                tracing::error!(%error, "cannot commit the crashed worker's deferred changes");
+            }
+        }
         let files = self.connection.unsaved_files()?;
         if files > 0 || self.connection.has_unreported_loss()? {
             self.report_loss().await;
@@ -266,19 +274,22 @@ impl Keeper {
 
     /// Starts a last worker that tells the master of a loss, because no successor will.
     async fn report_loss(&self) {
-        let report = async {
-            let path = self.connection.info().path();
-            let mut worker = self.launcher.start(Binary::Current, Some(path))?;
-            worker.send(&Command::ReportLoss(self.inheritance.clone()), &[]);
-            let report = tokio::time::timeout(REPORT_LIMIT, worker.receive()).await;
-            worker.kill().await;
-            match report {
-                Ok(Some((Report::Finished(failure), _))) => Failure::check(failure),
-                _ => bail!("the cluster did not respond in time"),
-            }
-        };
-        if let Err(error) = report.await {
+        let report = Command::ReportLoss(self.inheritance.clone());
+        if let Err(error) = self.run_once(&report, REPORT_LIMIT).await {
             tracing::warn!(%error, "cannot report the lost writes to the master; no alert will fire");
+        }
+    }
+
+    /// Starts a worker for a command after which it exits.
+    async fn run_once(&self, command: &Command, limit: Duration) -> anyhow::Result<()> {
+        let path = self.connection.info().path();
+        let mut worker = self.launcher.start(Binary::Current, Some(path))?;
+        worker.send(command, &self.connection.descriptors());
+        let report = tokio::time::timeout(limit, worker.receive()).await;
+        worker.kill().await;
+        match report {
+            Ok(Some((Report::Finished(failure), _))) => Failure::check(failure),
+            _ => bail!("the cluster did not respond in time"),
         }
     }
 

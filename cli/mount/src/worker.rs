@@ -115,6 +115,11 @@ async fn work(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
         (Command::Upgrade(inheritance), attached) => {
             adopt(options, keeper, inheritance, attached).await?
         }
+        (Command::Rescue(inheritance), attached) => {
+            let access = reach_again(options, &inheritance).await?;
+            let connection = Connection::from_parts(inheritance.info, attached.pair()?);
+            return rescue(options, &access, connection).await.map(drop);
+        }
         (Command::ReportLoss(inheritance), _) => {
             let access = reach_again(options, &inheritance).await?;
             let is_recorded = report_loss(access, reporter::mount_name(options)).await;
@@ -205,6 +210,23 @@ async fn reach_again(
     Ok(access)
 }
 
+/// Commits the deferred changes that a crashed worker has acknowledged.
+async fn rescue(
+    options: &MountConfig,
+    access: &ClusterAccess,
+    connection: Connection,
+) -> anyhow::Result<Connection> {
+    if !connection.has_deferred_changes()? {
+        return Ok(connection);
+    }
+    let (config, access) = (
+        session::client_config(options, access).await?,
+        access.clone(),
+    );
+    let start = move |records: &[Vec<u8>]| client::rescue(&access, config, records);
+    Ok(unblock(move || connection.rescue(start).map(|()| connection)).await??)
+}
+
 async fn recover(
     options: &MountConfig,
     inheritance: Inheritance,
@@ -212,6 +234,7 @@ async fn recover(
 ) -> anyhow::Result<Worker> {
     let access = reach_again(options, &inheritance).await?;
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
+    let connection = rescue(options, &access, connection).await?;
     // A mount that cannot prove its epoch counts as fenced: no epoch includes the cluster's own session.
     let previous = connection.latest_session()?.unwrap_or(SessionId::CLUSTER);
     let (end, crashed) = (

@@ -52,6 +52,8 @@ pub(super) struct Env {
     pub(super) awaits_takeover_check: bool,
     /// The mount outlives this process, so nothing that close(2) has acknowledged may be only in its memory.
     pub(super) has_keeper: bool,
+    /// In a [rescuer](crate::Client::rescuer), how many processes have taken its queue over. Otherwise 0.
+    pub(super) rescues: u32,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
@@ -79,6 +81,7 @@ impl Env {
             forces_deferral: false,
             awaits_takeover_check: false,
             has_keeper: false,
+            rescues: 0,
             era: MountEra::default(),
             rng: Rng::new(seed),
             out: VecDeque::new(),
@@ -95,6 +98,10 @@ impl Env {
     /// Whether the driver and all nodes support map changes and dormant mounts.
     pub(super) fn may_idle(&self) -> bool {
         self.minimises_idle_traffic && self.level >= Level::IDLE_MOUNTS
+    }
+
+    pub(super) const fn is_rescuer(&self) -> bool {
+        self.rescues > 0
     }
 
     pub(super) fn context(&self, id: CallId) -> CallContext {

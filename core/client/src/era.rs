@@ -60,6 +60,10 @@ impl MountEra {
         (self.current, self.snapshot.clone())
     }
 
+    pub(super) const fn current(&self) -> Option<VolumeEra> {
+        self.current
+    }
+
     pub(super) fn snapshot(&self) -> Option<&str> {
         self.snapshot.as_deref()
     }

@@ -24,6 +24,9 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         sharing::on_recall(parts, recall);
     }
     match input {
+        // A rescuer cannot know what its session has buffered, locked or open. Others wait until the session has expired.
+        Input::Recall { .. } | Input::AskOpen { .. } | Input::Era { .. }
+            if parts.env.is_rescuer() => {}
         Input::Call { id, call } => {
             // Monitoring calls statfs(2) on idle mounts.
             if !matches!(call, Call::StatFs) {

@@ -17,11 +17,13 @@ use polyfs_schema::handover::{ClientRecord, SessionRecord};
 use polyfs_schema::limits::LEASE_RENEWAL;
 use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::place::Ino;
+use polyfs_schema::queue_log::QueueRecord;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Instant;
 
 use super::calls::{completion, locking};
 use super::content::{leaders, snapshot, view_leases};
+use super::deferred::rescue;
 use super::events;
 use super::parts::{Parts, Unmount};
 use super::port::{Input, MessageId};
@@ -114,17 +116,33 @@ impl Handover {
         parts.metadata.hints.observe_time(record.latest_time);
         parts.metadata.hints.paths.root = Some(root);
         snapshot::import(&mut parts.content_context(), root, record.content);
+        Ok((Self::imported(), root))
+    }
+
+    /// Fills new parts from the keeper's copy of a crashed client's queue.
+    pub(super) fn rescue(parts: &mut Parts, records: &[Vec<u8>]) -> Result<Self, ImportError> {
+        let records = records.iter().map(|it| QueueRecord::from_stored(it));
+        let records = records.collect::<Result<Vec<_>, _>>()?;
+        parts.env.rescues = 1;
+        if let Some(QueueRecord { sender, .. }) = records.last() {
+            parts.env.rescues = sender.rescues.saturating_add(1);
+            parts.env.era = super::era::MountEra::import((sender.era, None));
+            parts.session.import(sender.session.clone());
+        }
+        let (layer, mut cx) = parts.deferred_context();
+        rescue::restore(layer, &mut cx, records);
+        Ok(Self::imported())
+    }
+
+    const fn imported() -> Self {
         let stage = Stage::Suspended {
             renew_at: None,
             queued: Vec::new(),
         };
-        Ok((
-            Self {
-                stage,
-                result: None,
-            },
-            root,
-        ))
+        Self {
+            stage,
+            result: None,
+        }
     }
 
     pub(super) fn suspend(

@@ -79,6 +79,8 @@ use polyfs_schema::writer::WriterRefusal;
 use self::calls::signals;
 pub use self::content::cache::DEFERRED_QUEUE;
 use self::content::{disk_results, leaders, pages};
+use self::deferred::rescue;
+pub use self::deferred::rescue::QueueUpdate;
 pub use self::deferred::state::DeferredStats;
 use self::diagnosis::{IoCause, Wait};
 pub use self::env::ClientConfig;
@@ -571,6 +573,24 @@ impl Client {
         Ok((Self { parts, handover }, root))
     }
 
+    /// Creates a client that commits a crashed client's deferred queue, from the records of its [`QueueUpdate`]s. It takes no
+    /// calls: follow [`Self::use_keeper`] and [`Self::resume`] with [`Input::Unmount`]. A loss shows in [`Self::poll_unsaved`].
+    ///
+    /// # Errors
+    /// If a record is unreadable.
+    pub fn rescuer(
+        config: ClientConfig,
+        seed: u64,
+        now: Now,
+        records: &[Vec<u8>],
+    ) -> Result<Self, ImportError> {
+        let mut parts = Parts::new(Env::new(config, seed, now));
+        let handover = Handover::rescue(&mut parts, records)?;
+        let mut client = Self { parts, handover };
+        client.set_timeout(None);
+        Ok(client)
+    }
+
     /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
     pub fn resume(&mut self, now: Now) {
         self.advance(now);
@@ -601,6 +621,21 @@ impl Client {
     /// The next file that now has (`true`), or no longer has, buffered writes or a loss that no fsync has reported.
     /// The driver must record these before it passes on any reply.
     pub fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
-        self.parts.files.poll_unsaved()
+        let parts = &mut self.parts;
+        (parts.files).poll_unsaved(|ino| !parts.env.has_keeper || parts.deferral.has_buffer(ino))
+    }
+
+    /// Declares that the mount outlives this process, before the first call. It enables [`Self::poll_queue_update`] and
+    /// [`Self::poll_unsaved`], and makes close(2) wait for the writes that are not in the deferred queue.
+    pub fn use_keeper(&mut self) {
+        self.parts.env.has_keeper = true;
+        self.parts.deferral.start_log();
+        self.track_unsaved();
+    }
+
+    /// The next record of the deferred queue. The driver must store it before it executes any output.
+    pub fn poll_queue_update(&mut self) -> Option<QueueUpdate> {
+        let (layer, cx) = self.parts.deferred_context();
+        cx.env.has_keeper.then(|| rescue::poll(layer, &cx))?
     }
 }

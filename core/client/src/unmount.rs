@@ -65,6 +65,10 @@ pub(super) fn drive(parts: &mut Parts) {
     {
         let (layer, mut cx) = parts.deferred_context();
         driver::discard(layer, &mut cx, LossCause::Unmounted);
+        if parts.env.is_rescuer() {
+            parts.unmount = Unmount::Closing;
+            return parts.session.leave_to_expire(&mut parts.env);
+        }
         outage::report_unsaved(&mut parts.content_context());
         let deadline = cleanup_deadline(parts, since).max(parts.files.last_commit() + LEASE_TERM);
         parts.env.timers.set(deadline, Wake::Session);

@@ -66,6 +66,8 @@ pub mod place;
 pub mod placement;
 pub mod planted;
 pub mod pool;
+#[doc(hidden)]
+pub mod queue_log;
 pub mod raft;
 #[doc(hidden)]
 pub mod records;

@@ -96,6 +96,8 @@ stored! {
     ReplicaId => "replica ID",
     ClusterId => "cluster ID",
     Option<ClusterId> => "waypoint state",
+    // A mount's keeper.
+    super::queue_log::QueueRecord => "record of the deferred queue",
     // The shard store.
     super::shard::ShardRecord => "shard record",
 }

@@ -129,9 +129,7 @@ impl Requests {
         self.replayers
             .inherit(files.with_journal(journal::Journal::replayers));
         let files = Arc::clone(self.files.get_or_init(|| files));
-        self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
-            files.set_unsaved(ino, is_unsaved)
-        }));
+        self.client.use_journal(files);
     }
 
     pub(crate) fn open_files(&self) -> &OpenFiles {

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use polyfs_client::QueueUpdate;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::{Ino, Place};
@@ -14,12 +15,15 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::Handle;
 
+use super::queue_log::{PAGE_BYTES, QueueLog};
 use crate::process::replayers::{self, ThreadId};
 
 /// Flags, inode, handle and reopened handle, as little-endian words. A free slot is all zeros.
 type Slot = [u64; 4];
 const SLOT_BYTES: usize = size_of::<Slot>();
+const PAGE_SLOTS: usize = PAGE_BYTES / SLOT_BYTES;
 
+/// With bit 31, it begins a page of the [`QueueLog`].
 const UNSAVED: u64 = 1;
 const OPEN: u64 = 1 << 1;
 const WRITABLE: u64 = 1 << 2;
@@ -63,6 +67,7 @@ pub(crate) struct Journal {
     unreported_loss: Option<usize>,
     replayers: Vec<(usize, ThreadId)>,
     positions: SortedMap<Place, (usize, Timestamp)>,
+    queue: QueueLog,
 }
 
 #[derive(Debug)]
@@ -112,7 +117,16 @@ impl Journal {
         let (mut lookups, mut unreported_loss) = (SortedMap::new(), None);
         let (mut replayers, mut positions) = (Vec::new(), SortedMap::new());
         let low = |word: u64| u32::try_from(word & 0xffff_ffff).expect("it is masked");
+        let (mut queue, mut len) = (QueueLog::default(), slots.len());
+        let pages = bytes.chunks(PAGE_BYTES).enumerate();
+        let is_queue = Vec::from_iter(pages.map(|(index, page)| queue.adopt(index, page)));
+        if is_queue.last() == Some(&true) {
+            len = is_queue.len() * PAGE_SLOTS;
+        }
         for (index, slot) in slots.iter().enumerate() {
+            if is_queue[index / PAGE_SLOTS] {
+                continue;
+            }
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
                 let file = OpenFile {
@@ -144,7 +158,7 @@ impl Journal {
         }
         let slots = Slots {
             file: file.try_clone()?,
-            len: slots.len(),
+            len,
             free,
         };
         Ok(Self {
@@ -157,7 +171,31 @@ impl Journal {
             unreported_loss,
             replayers,
             positions,
+            queue,
         })
+    }
+
+    /// Whether the deferred queue may have uncommitted changes.
+    pub(crate) fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(crate) fn queue_records(&self) -> io::Result<Vec<Vec<u8>>> {
+        self.queue.records(&self.slots.file)
+    }
+
+    pub(crate) fn update_queue(&mut self, update: &QueueUpdate) {
+        let Slots { file, len, free } = &mut self.slots;
+        self.queue.update(file, update, || {
+            let page = len.div_ceil(PAGE_SLOTS);
+            free.extend(*len..page * PAGE_SLOTS);
+            *len = (page + 1) * PAGE_SLOTS;
+            page
+        });
+    }
+
+    pub(crate) fn clear_queue(&mut self) {
+        self.queue.trim(&self.slots.file, u64::MAX);
     }
 
     pub(crate) fn session(&self) -> Option<SessionId> {

@@ -2,4 +2,5 @@
 
 pub(crate) mod journal;
 pub(crate) mod open_files;
+mod queue_log;
 pub(crate) mod record;

@@ -9,6 +9,8 @@ use std::fs::File;
 use std::io;
 
 use parking_lot::Mutex;
+use polyfs_client::QueueUpdate;
+use polyfs_driver::CrashJournal;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::Era;
@@ -55,6 +57,16 @@ pub(crate) struct OpenFiles {
     pub(crate) first_handle: Handle,
     /// The client calls in under its own lock, so never call the client under this one.
     journal: Mutex<Journal>,
+}
+
+impl CrashJournal for OpenFiles {
+    fn set_unsaved(&self, ino: Ino, is_unsaved: bool) {
+        self.journal.lock().set_unsaved(ino, is_unsaved);
+    }
+
+    fn update_queue(&self, update: QueueUpdate) {
+        self.journal.lock().update_queue(&update);
+    }
 }
 
 impl OpenFiles {
@@ -144,10 +156,6 @@ impl OpenFiles {
 
     pub(crate) fn set_session(&self, session: SessionId) {
         self.journal.lock().set_session(session);
-    }
-
-    pub(crate) fn set_unsaved(&self, ino: Ino, is_unsaved: bool) {
-        self.journal.lock().set_unsaved(ino, is_unsaved);
     }
 
     /// The inode that a call opens, and whether for writing.

@@ -4,14 +4,18 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::{Arc, mpsc};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use polyfs_client::DEFERRED_QUEUE;
+use polyfs_driver::{ClientHandle, CrashJournal as _, ImportError};
 use polyfs_schema::ids::SessionId;
 
 use super::wire;
 use crate::mount::abort_on_exit::AbortOnExit;
 use crate::mount::mountpoint::{self, MountError};
 use crate::saved::journal::Journal;
+use crate::saved::open_files::OpenFiles;
 use crate::saved::record::MountInfo;
 
 /// A read needs room for the largest request that fuser can negotiate. Only the pages that are used take memory.
@@ -70,7 +74,45 @@ impl Connection {
     /// # Errors
     /// If the journal cannot be read.
     pub fn unsaved_files(&self) -> io::Result<usize> {
-        Ok(Journal::load(&self.journal)?.unsaved().len())
+        let journal = Journal::load(&self.journal)?;
+        Ok(journal.unsaved().len().max(journal.has_queue().into()))
+    }
+
+    /// Whether a dead worker left deferred changes for [`Self::rescue`].
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn has_deferred_changes(&self) -> io::Result<bool> {
+        Ok(Journal::load(&self.journal)?.has_queue())
+    }
+
+    /// Commits a dead worker's deferred changes, or records their files as unsaved. It blocks as long as that takes. `start`
+    /// creates the client from the journal's records.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn rescue(
+        &self,
+        start: impl FnOnce(&[Vec<u8>]) -> Result<ClientHandle, ImportError>,
+    ) -> io::Result<()> {
+        let files = Arc::new(OpenFiles::load(&self.journal, 0)?);
+        let records = files.with_journal(|it| it.queue_records())?;
+        match (!records.is_empty()).then(|| start(&records)) {
+            Some(Ok(client)) => {
+                let (done, finished) = mpsc::channel::<()>();
+                client.use_journal(Arc::clone(&files) as _);
+                client.resume();
+                client.unmount(Box::new(|| drop(done)));
+                let _ = finished.recv();
+            }
+            Some(Err(error)) => {
+                tracing::error!(%error, "deferred changes were lost in a worker crash");
+                files.set_unsaved(DEFERRED_QUEUE, true);
+            }
+            None => {}
+        }
+        files.with_journal(Journal::clear_queue);
+        Ok(())
     }
 
     /// Whether a dead worker had lost writes, and the master had yet to record that.

@@ -57,6 +57,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::master_rpc::MasterRequest>("master request"),
     Decoder::of::<polyfs_schema::master_rpc::MasterReply>("master reply"),
     Decoder::of::<polyfs_schema::handover::ClientRecord>("client handover record"),
+    Decoder::of::<polyfs_schema::queue_log::QueueRecord>("record of the deferred queue"),
     Decoder::of::<master::entry::Entry>("master entry"),
     Decoder::of::<master::entry::Reply>("master entry's answer"),
     Decoder::of::<master::controller::Directive>("directive"),

@@ -22,6 +22,7 @@ use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_schema::volume::{VolumeSettings, VolumeStats};
 
 use crate::Inner;
+use crate::journal::CrashJournal;
 use crate::losses::Losses;
 use crate::statfs::Statfs;
 use crate::writer::{self, OnFenced, OnSession};
@@ -31,9 +32,6 @@ pub type Done = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Takes the result of [`ClientHandle::suspend`].
 pub type Suspended = Box<dyn FnOnce(Result<Vec<u8>, SuspendError>) + Send>;
-
-/// See [`ClientHandle::on_unsaved`].
-pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
 
 /// The handle through which a mount calls its client. It is cheap to clone, and independent of the runtime's type.
 #[derive(Clone)]
@@ -350,10 +348,10 @@ impl ClientHandle {
         self.0.update(&mut |inner, now| inner.client.resume(now));
     }
 
-    /// Sets a callback for [`polyfs_client::Client::poll_unsaved`]. It runs under a lock, before the write is acknowledged, and must not block.
-    pub fn on_unsaved(&self, callback: OnUnsaved) {
-        self.0.inner().lock().on_unsaved = Some(callback);
-        self.0.update(&mut |inner, _| inner.client.track_unsaved());
+    /// Records in `journal` what a crash of this process would lose. See [`polyfs_client::Client::use_keeper`].
+    pub fn use_journal(&self, journal: Arc<dyn CrashJournal>) {
+        self.0.inner().lock().journal = Some(journal);
+        self.0.update(&mut |inner, _| inner.client.use_keeper());
     }
 
     /// Sets a callback for the mount's latest session and each later one, which [`crate::reopen_through`] needs after a crash.

@@ -10,6 +10,7 @@ pub mod disk_cache;
 mod error;
 mod handle;
 pub mod health;
+mod journal;
 mod link_samples;
 mod losses;
 pub mod meter;
@@ -61,7 +62,8 @@ use polyfs_schema::writer::WriterRefusal;
 
 pub use self::error::OpenClientError;
 use self::handle::{Calls, Origin};
-pub use self::handle::{ClientHandle, Done, OnUnsaved, Suspended};
+pub use self::handle::{ClientHandle, Done, Suspended};
+pub use self::journal::{CrashJournal, rescue_through};
 use self::link_samples::link_samples;
 pub use self::losses::LOSS_LOG_TARGET;
 use self::losses::Losses;
@@ -202,7 +204,7 @@ fn start_on<R: Runtime>(
         armed: None,
         mounted,
         suspended: None,
-        on_unsaved: None,
+        journal: None,
         writer: WriterWatch::default(),
         notify: notify::NotifyWatch::default(),
         disk_cache: None,
@@ -248,7 +250,7 @@ struct Inner {
     gone: Vec<Box<dyn FnOnce() + Send>>,
     over: bool,
     suspended: Option<Suspended>,
-    on_unsaved: Option<OnUnsaved>,
+    journal: Option<Arc<dyn CrashJournal>>,
     writer: WriterWatch,
     notify: notify::NotifyWatch,
     disk_cache: Option<disk_cache::Submit>,
@@ -571,10 +573,8 @@ impl Inner {
 
     /// Collects the client's outputs.
     fn drain(&mut self) -> Vec<Effect> {
-        if let Some(on_unsaved) = &self.on_unsaved {
-            while let Some((ino, unsaved)) = self.client.poll_unsaved() {
-                on_unsaved(ino, unsaved);
-            }
+        if let Some(journal) = &self.journal {
+            journal::record(&mut self.client, &**journal);
         }
         self.writer.poll(&self.client);
         self.notify.poll(&self.client);

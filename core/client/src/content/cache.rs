@@ -574,11 +574,13 @@ impl ContentCache {
         self.unsaved.enable(known.copied());
     }
 
-    pub(crate) fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
+    /// `is_exposed` tells whether a crash would lose what the deferred layer has of an inode.
+    pub(crate) fn poll_unsaved(&mut self, is_exposed: impl Fn(Ino) -> bool) -> Option<(Ino, bool)> {
         self.unsaved.poll(|ino| {
+            let is_deferred = self.deferred.contains(&ino)
+                || (ino == DEFERRED_QUEUE && !self.deferred.is_empty());
             self.by_ino.get(&ino).is_some_and(|file| file.has_bytes())
-                || self.deferred.contains(&ino)
-                || (ino == DEFERRED_QUEUE && !self.deferred.is_empty())
+                || (is_deferred && is_exposed(ino))
                 || self.unreported.contains_key(&ino)
         })
     }

@@ -73,14 +73,14 @@ pub(crate) fn is_acquiring(files: &ContentCache, ino: Ino) -> bool {
         .is_some_and(|file| file.lease.acquiring.is_some())
 }
 
-/// Records whether a crash of this process would lose deferred changes of an inode.
+/// Records whether an inode has deferred changes or buffered writes.
 pub(crate) fn set_unsaved(files: &mut ContentCache, ino: Ino, is_unsaved: bool) {
     let has_changed = match is_unsaved {
         true => files.deferred.insert(ino),
         false => files.deferred.remove(&ino),
     };
+    files.unsaved.touch(ino);
     if has_changed {
-        files.unsaved.touch(ino);
         files.unsaved.touch(DEFERRED_QUEUE);
     }
 }

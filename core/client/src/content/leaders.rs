@@ -277,7 +277,8 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
     if cx.files.leaders.frames_at.is_some_and(|at| now < at) {
         return;
     }
-    if cx.files.leaders.led.is_empty() {
+    // A rescuer's frame would renew leases that nobody uses, and tell a new leader that their writes need no fence.
+    if cx.files.leaders.led.is_empty() || cx.env.is_rescuer() {
         return;
     }
     if cx.session.live().is_none() {

@@ -5,8 +5,11 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_schema::deferred::{AcquiredDir, Change, ChangeResult, DeferredOp, DeferredReply, Stop};
+use polyfs_schema::deferred::{
+    AcquiredDir, Change, ChangeResult, DeferredOp, DeferredReply, Stop, TimedChange,
+};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::Fence;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
     Answer, ChunkName, DataOp, MetaOp, MetaQuery, MetaReply, RequestBody, Seen,
@@ -75,15 +78,42 @@ pub(crate) fn drive(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
         Some(due) if now < due => cx.env.timers.set(due, Wake::Deferred),
         Some(_) => {
             let changes = layer.queue.start_batch(cx.regions, now);
-            ownership::submit(
-                cx,
-                DeferredOp::Apply {
-                    grant: layer.leases.last_grant,
-                    changes,
-                },
-            );
+            send_batch(layer, cx, changes);
         }
         None => {}
+    }
+}
+
+pub(super) fn send_batch(layer: &Deferral, cx: &mut ContentContext<'_>, changes: Vec<TimedChange>) {
+    let grant = layer.leases.last_grant;
+    ownership::submit(cx, DeferredOp::Apply { grant, changes });
+}
+
+/// Sends a change that spans regions.
+pub(super) fn send_single(cx: &mut ContentContext<'_>, op: MetaOp) {
+    let body = RequestBody::MetaOp(op);
+    send::submit(
+        &mut cx.request_context(),
+        Owner::Deferred(0),
+        body,
+        Bytes::new(),
+    );
+}
+
+/// Writes a new file's data, if it has any for this chunk.
+pub(super) fn upload(
+    layer: &mut Deferral,
+    cx: &mut ContentContext<'_>,
+    chunk: ChunkName,
+    fence: Fence,
+) {
+    if let Some(data) = layer.queue.start_upload(chunk, fence) {
+        let body = RequestBody::DataOp(DataOp::Write {
+            chunk,
+            fence,
+            offset: 0,
+        });
+        send::submit(&mut cx.request_context(), Owner::Deferred(0), body, data);
     }
 }
 
@@ -313,13 +343,7 @@ fn on_applied(
         None | Some(Stop::Resend) => {}
         Some(Stop::Distributed) => {
             if let Some(change) = layer.queue.start_single(next) {
-                let body = RequestBody::MetaOp(change.to_op());
-                send::submit(
-                    &mut cx.request_context(),
-                    Owner::Deferred(0),
-                    body,
-                    Bytes::new(),
-                );
+                send_single(cx, change.to_op());
             }
         }
         Some(Stop::Fenced) => layer.failure = Some(FsError::Io),
@@ -364,20 +388,13 @@ fn on_committed(
     if matches!(entry.timed.change, Change::Content { .. }) {
         deferred_files::content_committed(cx, ino);
     }
-    if let Some(run) = result.runs.first()
-        && let Some(data) = layer.queue.start_upload(ino, fence)
-    {
+    if let Some(run) = result.runs.first() {
         let chunk = ChunkName {
             ino,
             version: run.version,
             number: 0,
         };
-        let body = RequestBody::DataOp(DataOp::Write {
-            chunk,
-            fence,
-            offset: 0,
-        });
-        send::submit(&mut cx.request_context(), Owner::Deferred(0), body, data);
+        upload(layer, cx, chunk, fence);
     }
 }
 

@@ -6,6 +6,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `driver` | sends the queue, handles responses, and reports a loss |
+//! | `rescue` | copies the queue to the keeper, and rebuilds it after a crash |
 //! | `gate` | decides whether a call is answered, held or passed on |
 //! | `names`, `files` | local answers |
 //! | `ahead` | requests leases ahead of a tree walk |
@@ -23,4 +24,5 @@ mod leases;
 mod names;
 mod ownership;
 mod queue;
+pub(super) mod rescue;
 pub(super) mod state;

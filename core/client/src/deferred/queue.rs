@@ -13,7 +13,8 @@ use polyfs_schema::deferred::{CHANGES_MAX, Change, TimedChange};
 use polyfs_schema::ids::Fence;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::request::ContentOp;
+use polyfs_schema::queue_log::QueueEvent;
+use polyfs_schema::request::{ChunkName, ContentOp, SlotUse};
 use polyfs_schema::time::{Instant, Timestamp};
 
 use crate::metadata::views::{ViewKey, Views};
@@ -75,6 +76,9 @@ pub(super) struct Queue {
     /// The inodes of each change, in queue order.
     changed: VecDeque<(u64, Ino)>,
     pub(super) progress: Instant,
+    /// What the keeper's copy has yet to learn; `None` without a keeper.
+    log: Option<Vec<QueueEvent>>,
+    is_flight_logged: bool,
 }
 
 /// The inodes that a change affects.
@@ -140,6 +144,11 @@ impl Queue {
 
     pub(super) fn push(&mut self, timed: TimedChange, views: Vec<ViewKey>, since: Instant) {
         self.last += 1;
+        let number = self.last;
+        self.record(|| QueueEvent::Queued {
+            number,
+            timed: timed.clone(),
+        });
         self.bytes += bytes_of(&timed.change);
         for ino in inodes_of(&timed.change) {
             self.last_change.insert(ino, self.last);
@@ -159,6 +168,10 @@ impl Queue {
 
     /// Holds back the newest change until this data is written.
     pub(super) fn attach_chunk(&mut self, ino: Ino, data: Bytes) {
+        self.record(|| QueueEvent::ChunkAttached {
+            ino,
+            data: data.clone(),
+        });
         if let Some(entry) = self.entries.get_mut(&self.last) {
             entry.awaits_chunk = true;
             self.bytes += data.len();
@@ -186,15 +199,20 @@ impl Queue {
         }) = self.held_commit(ino)
         {
             *mtime = limit.min(*mtime);
+            self.record(|| QueueEvent::MtimeLimited { ino, limit });
         }
     }
 
     /// The data to write to a chunk that is now allocated.
-    pub(super) fn start_upload(&mut self, ino: Ino, under: Fence) -> Option<Bytes> {
-        if let Change::Content { fence, .. } = self.held_commit(ino)? {
+    pub(super) fn start_upload(&mut self, chunk: ChunkName, under: Fence) -> Option<Bytes> {
+        if let Change::Content { fence, .. } = self.held_commit(chunk.ino)? {
             *fence = Some(under);
         }
-        let upload = self.uploads.get_mut(&ino)?;
+        self.record(|| QueueEvent::ChunkAllocated {
+            chunk,
+            fence: under,
+        });
+        let upload = self.uploads.get_mut(&chunk.ino)?;
         upload.is_sent = true;
         Some(upload.data.clone())
     }
@@ -204,6 +222,10 @@ impl Queue {
         let Some(upload) = self.uploads.remove(&ino) else {
             return false;
         };
+        // After a failure the queue is discarded, unless a rescuer's write succeeds.
+        if is_written {
+            self.record(|| QueueEvent::ChunkWritten { ino });
+        }
         self.bytes -= upload.data.len();
         self.progress = now;
         if let Some(entry) = self.entries.get_mut(&upload.commit) {
@@ -284,6 +306,9 @@ impl Queue {
         } else if took < QUICK_COMMIT && bytes >= BATCH_BYTES_MIN << self.doublings {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
+        if core::mem::take(&mut self.is_flight_logged) {
+            self.record(|| QueueEvent::Answered);
+        }
         core::mem::take(&mut self.in_flight)
     }
 
@@ -297,6 +322,7 @@ impl Queue {
 
     pub(super) fn commit(&mut self, number: u64, now: Instant) -> Option<Entry> {
         let entry = self.entries.remove(&number)?;
+        self.record(|| QueueEvent::Committed { number });
         self.bytes -= bytes_of(&entry.timed.change);
         self.progress = now;
         Some(entry)
@@ -317,9 +343,68 @@ impl Queue {
     }
 
     pub(super) fn discard(&mut self) -> Vec<Entry> {
+        if !self.entries.is_empty() {
+            self.record(|| QueueEvent::Discarded);
+        }
         self.in_flight.clear();
+        self.is_flight_logged = false;
         self.uploads.clear();
         self.bytes = 0;
         core::mem::take(&mut self.entries).into_values().collect()
+    }
+
+    pub(super) fn in_flight(&self) -> Vec<TimedChange> {
+        let entries = self.in_flight.iter().filter_map(|it| self.entries.get(it));
+        entries.map(|entry| entry.timed.clone()).collect()
+    }
+
+    pub(super) fn start_log(&mut self) {
+        self.log.get_or_insert_default();
+    }
+
+    fn record(&mut self, event: impl FnOnce() -> QueueEvent) {
+        if let Some(log) = &mut self.log {
+            log.push(event());
+        }
+    }
+
+    /// Logs the request in flight once it has a slot. `find` returns that, and whether the request is a batch.
+    pub(super) fn log_flight(&mut self, find: impl FnOnce() -> Option<(SlotUse, bool)>) {
+        if !self.in_flight.is_empty()
+            && !self.is_flight_logged
+            && let Some(log) = &mut self.log
+            && let Some((slot, is_batch)) = find()
+        {
+            self.is_flight_logged = true;
+            log.push(QueueEvent::Sent {
+                numbers: self.in_flight.clone(),
+                is_batch,
+                slot,
+            });
+        }
+    }
+
+    pub(super) fn take_events(&mut self) -> Vec<QueueEvent> {
+        self.log.as_mut().map(core::mem::take).unwrap_or_default()
+    }
+
+    /// Repeats what a crashed client has logged.
+    pub(super) fn redo(&mut self, event: QueueEvent, now: Instant) {
+        match event {
+            QueueEvent::Queued { number, timed } => {
+                self.last = number.saturating_sub(1);
+                self.push(timed, Vec::new(), now);
+            }
+            QueueEvent::ChunkAttached { ino, data } => self.attach_chunk(ino, data),
+            QueueEvent::MtimeLimited { ino, limit } => self.limit_mtime(ino, limit),
+            QueueEvent::ChunkAllocated { chunk, fence } => drop(self.start_upload(chunk, fence)),
+            QueueEvent::ChunkWritten { ino } => drop(self.end_upload(ino, true, now)),
+            QueueEvent::Sent { numbers, .. } => {
+                (self.in_flight, self.is_flight_logged) = (numbers, true);
+            }
+            QueueEvent::Answered => drop(self.end_batch(now)),
+            QueueEvent::Committed { number } => drop(self.commit(number, now)),
+            QueueEvent::Discarded => drop(self.discard()),
+        }
     }
 }

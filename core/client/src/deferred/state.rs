@@ -8,6 +8,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Ino;
+use polyfs_schema::queue_log::QueueSender;
 use polyfs_schema::time::{Instant, Timestamp};
 use polyfs_schema::vfs::Call;
 use polyfs_schema::volume::Setting;
@@ -70,6 +71,8 @@ pub(crate) struct Deferral {
     pub(super) losses: u64,
     pub(super) leases_ahead: u64,
     pub(super) next_sweep: Instant,
+    /// The sender in the last record for the keeper.
+    pub(super) logged_sender: Option<QueueSender>,
     is_draining: bool,
     paused_until: Instant,
     last_time: Timestamp,
@@ -128,6 +131,16 @@ impl Deferral {
     /// Whether any acknowledged change is uncommitted.
     pub(crate) fn has_backlog(&self) -> bool {
         self.queue.backlog() > 0
+    }
+
+    /// Starts to copy the queue, which must be empty, to the keeper.
+    pub(crate) fn start_log(&mut self) {
+        self.queue.start_log();
+    }
+
+    /// Whether a file has writes that have yet to enter the queue.
+    pub(crate) fn has_buffer(&self, ino: Ino) -> bool {
+        self.inodes.has_buffer(ino)
     }
 
     pub(crate) fn is_idle(&self) -> bool {

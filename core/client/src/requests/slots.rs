@@ -101,6 +101,17 @@ impl Slots {
         }
     }
 
+    /// Free slots that continue after `floor`, except that the next operation gets `next`.
+    pub(super) fn continued(floor: u64, next: Option<SlotUse>) -> Self {
+        let mut slots = Self::after((0..SLOTS_PER_SESSION).map(|it| (it, floor)).collect());
+        if let Some(SlotUse { slot, sequence }) = next {
+            slots.reached.insert(slot, sequence.saturating_sub(1));
+            slots.free.retain(|it| *it != slot);
+            slots.free.push_front(slot);
+        }
+        slots
+    }
+
     pub(super) const fn sequences(&self) -> &SortedMap<u8, u64> {
         &self.reached
     }

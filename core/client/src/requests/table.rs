@@ -9,12 +9,13 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody, Space};
+use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody, SlotUse, Space};
 use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalReplicas;
@@ -125,7 +126,19 @@ impl Requests {
         self.matching(|it| matches!(it.owner, Owner::Deferred(_)))
     }
 
-    /// When one of those last advanced.
+    /// The slot of the request with the deferred queue's changes, and whether that is a batch.
+    pub(crate) fn slot_of_queue(&self) -> Option<(SlotUse, bool)> {
+        self.open.values().find_map(|it| {
+            let (Owner::Deferred(_), RequestBody::MetaOp(op)) = (it.owner, &it.body) else {
+                return None;
+            };
+            let is_batch = matches!(op, MetaOp::Deferred(DeferredOp::Apply { .. }));
+            let has_changes = is_batch || !matches!(op, MetaOp::Deferred(_));
+            Some((it.slot.filter(|_| has_changes)?, is_batch))
+        })
+    }
+
+    /// When a request of the deferred layer last advanced.
     pub(crate) fn deferred_progress(&self, regions: &RegionMap, env: &Env) -> Instant {
         let open = self.of_deferral().into_iter();
         open.map(|id| self.last_progress(regions, env, &self.open[&id]))
@@ -546,6 +559,11 @@ impl Requests {
         if !planted!("handover_resets_slots") {
             self.slots = Slots::after(sequences);
         }
+    }
+
+    /// Continues a crashed client's session. The next operation repeats the one that it had sent under `repeated`.
+    pub(crate) fn continue_slots(&mut self, floor: u64, repeated: Option<SlotUse>) {
+        self.slots = Slots::continued(floor, repeated);
     }
 
     pub(crate) fn oldest(&self) -> Option<RequestId> {

@@ -9,7 +9,7 @@ use polyfs_processes::{self as process, inspect};
 use super::cluster::Cluster;
 use super::databases::POSTGRES_FUNCTIONS;
 use super::mount::Mount;
-use super::{Context, Measurement, Requires, TestCase};
+use super::{Context, Measurement, Requires, TestCase, kernel};
 
 const SCRIPT_LIMIT: Duration = Duration::from_secs(300);
 
@@ -31,6 +31,14 @@ pub(super) const UPGRADE: TestCase = TestCase {
     ..CRASH
 };
 
+/// SIGKILL of the worker, on each kind of volume.
+pub(super) const CLOSED_FILES: TestCase = TestCase {
+    id: "keeper-closed-files",
+    title: "a worker crash loses no closed file, rename or unlink, also on deferred and exclusive volumes",
+    run: closed_files,
+    ..CRASH
+};
+
 /// Both under pgbench.
 pub(super) const POSTGRES: TestCase = TestCase {
     id: "keeper-postgres",
@@ -48,6 +56,19 @@ pub(super) const IDLE: TestCase = TestCase {
     run: idle,
     ..CRASH
 };
+
+fn closed_files(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (node, mounts) = (
+        cluster.process_id(0)?.to_string(),
+        context.directory("mounts")?,
+    );
+    let (waypoint, node) = (Path::new(&cluster.waypoint), Path::new(&node));
+    let script = include_str!("../../scripts/closed_files.py");
+    let passed = kernel::run_script(context, script, &[&context.binary, waypoint, node, &mounts])?;
+    cluster.fsck()?;
+    Ok(passed)
+}
 
 fn run_script(context: &Context, steps: &str, timeout: &str) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;

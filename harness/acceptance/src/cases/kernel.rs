@@ -113,7 +113,11 @@ fn mount_crash(context: &Context) -> Result<Measurement> {
     run_script(context, script, &[&context.binary, waypoint, &mounts])
 }
 
-fn run_script(context: &Context, script: &str, arguments: &[&Path]) -> Result<Measurement> {
+pub(super) fn run_script(
+    context: &Context,
+    script: &str,
+    arguments: &[&Path],
+) -> Result<Measurement> {
     std::fs::write(context.scratch.join("script.py"), script)?;
     let output = context.bash(
         "script",

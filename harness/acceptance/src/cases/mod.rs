@@ -155,6 +155,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &kernel::MOUNT_CRASH,
     &disk_cache::SMALL,
     &keeper::CRASH,
+    &keeper::CLOSED_FILES,
     &keeper::UPGRADE,
     &faults::KILL,
     &faults::QUICK,

@@ -26,6 +26,7 @@ use polyfs_schema::vfs::Outcome;
 use polyfs_schema::volume::VolumeSettings;
 
 use self::master::Master;
+use self::mounts::Journal;
 use self::network::Network;
 pub(crate) use self::network::Packet;
 pub(crate) use self::regions::Follower;
@@ -155,6 +156,8 @@ pub(crate) struct Cluster {
     pub trace: Trace,
     /// The rights of the mounts' token, if they have one.
     pub rights: Option<Rights>,
+    /// That of mount 0, if it has a keeper.
+    pub journal: Option<Journal>,
     config: Config,
     regions: BTreeMap<GroupId, Region>,
     /// Indexed by the ID under which a leader knows a request.
@@ -193,6 +196,7 @@ impl Cluster {
             faults: Faults::default(),
             trace: Trace::default(),
             rights: None,
+            journal: None,
             config,
             regions: regions::bootstrap(config.level, now),
             requesters: Vec::new(),

@@ -1,12 +1,37 @@
 //! Drives the clients: their calls, their outputs and their handovers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use polyfs_client::port::{CallId, Input, Output};
-use polyfs_client::{Client, ClientConfig};
+use polyfs_client::{Client, ClientConfig, QueueUpdate};
+use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, CallContext, Outcome};
 
 use super::{Cluster, MILLISECOND, Packet, Sent};
+
+/// What a keeper holds for its worker.
+#[derive(Default)]
+pub(crate) struct Journal {
+    pub queue: Vec<QueueUpdate>,
+    pub unsaved: BTreeSet<Ino>,
+}
+
+impl Journal {
+    fn record(&mut self, client: &mut Client) {
+        while let Some((ino, is_unsaved)) = client.poll_unsaved() {
+            match is_unsaved {
+                true => self.unsaved.insert(ino),
+                false => self.unsaved.remove(&ino),
+            };
+        }
+        if let Some(update) = client.poll_queue_update() {
+            let committed = update.committed;
+            self.queue.push(update);
+            self.queue.retain(|it| it.last > committed);
+        }
+    }
+}
 
 impl Cluster {
     /// Mounts the volume or one of its snapshots, and returns the mount's number.
@@ -55,6 +80,25 @@ impl Cluster {
         }
         self.clients[mount].resume(self.now);
         self.input_on(mount, Input::Tick);
+    }
+
+    /// Gives mount 0 a keeper.
+    pub(crate) fn use_keeper(&mut self) {
+        self.journal = Some(Journal::default());
+        self.clients[0].use_keeper();
+    }
+
+    /// Replaces mount 0 by a rescuer of its queue, as after a crash of its worker. Its requests in flight still arrive.
+    pub(crate) fn crash_worker(&mut self) {
+        let journal = self.journal.as_ref().expect("the mount has a keeper");
+        let records = Vec::from_iter(journal.queue.iter().map(|it| it.record.clone()));
+        let mut rescuer = Client::rescuer(self.client_config(), 7, self.now, &records).unwrap();
+        rescuer.set_level(self.config.level);
+        rescuer.use_keeper();
+        rescuer.resume(self.now);
+        self.clients[0] = rescuer;
+        self.disconnect(0);
+        self.input_on(0, Input::Unmount);
     }
 
     #[track_caller]
@@ -122,6 +166,9 @@ impl Cluster {
         }
         let now = self.now_offset_by(self.faults.clock_offsets.1);
         self.clients[mount].handle_input(now, input);
+        if let Some(journal) = self.journal.as_mut().filter(|_| mount == 0) {
+            journal.record(&mut self.clients[0]);
+        }
         while let Some(output) = self.clients[mount].poll_output() {
             if let Some(response) = self.on_client_output(mount, output) {
                 self.send(Packet::ToMount(mount, response));

@@ -85,6 +85,10 @@ impl Network {
         self.held.drain(..).map(input).collect()
     }
 
+    pub(super) fn drop_packets_for(&mut self, mount: usize) {
+        (self.in_flight).retain(|_, it| !matches!(it, Packet::ToMount(to, _) if *to == mount));
+    }
+
     pub(super) fn release(&mut self, now: Instant) {
         self.holds = None;
         for packet in std::mem::take(&mut self.held) {

@@ -244,6 +244,16 @@ impl Cluster {
         (answer, self.regions[&group].descriptor.places)
     }
 
+    /// No response to a request so far reaches the mount.
+    pub(super) fn disconnect(&mut self, mount: usize) {
+        self.network.drop_packets_for(mount);
+        for requester in &mut self.requesters {
+            if matches!(requester, Requester::Mount(of, _) if *of == mount) {
+                *requester = Requester::Test(None);
+            }
+        }
+    }
+
     fn register(&mut self, requester: Requester) -> Asker {
         self.requesters.push(requester);
         Asker(self.requesters.len() as u64 - 1)

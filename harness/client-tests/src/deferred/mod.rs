@@ -1,5 +1,6 @@
 //! Deferred metadata: what it costs, what another mount sees, and what survives.
 
+mod crashes;
 mod losses;
 mod walks;
 

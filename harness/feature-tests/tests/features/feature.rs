@@ -148,6 +148,7 @@ pub(super) const MARKS: &Table = &[
         "deferred",
         &[
             "mount crashed with deferred changes",
+            "deferred changes rescued",
             "deferred changes lost",
             "snapshot between a loss and its report",
         ],

@@ -26,6 +26,7 @@ mod exclusive;
 mod feature;
 mod import;
 mod journal;
+mod keeper;
 mod locks;
 mod lost_pool;
 mod maintenance;

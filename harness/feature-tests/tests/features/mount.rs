@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use polyfs_sim_tests::cluster::testbed::Process;
 
 use super::cluster::Cluster;
 use super::feature::Feature;
+use super::keeper::Keeper;
 use super::model::{CHUNK, Edit, FileId, Found, Listing};
 
 /// The number of pages that are tried in a chunk that returns EIO.
@@ -65,6 +67,7 @@ pub(super) struct OpenFile {
 pub(super) struct Mount {
     cluster: Rc<Cluster>,
     process: Process,
+    principal: Principal,
     pub(super) root: Ino,
     pub(super) machine: Machine,
     pub(super) client: ClientHandle,
@@ -121,6 +124,7 @@ impl Mount {
         Ok(Self {
             cluster: Rc::clone(cluster),
             process,
+            principal,
             root,
             machine,
             client,
@@ -151,6 +155,7 @@ impl Mount {
         Some(Self {
             cluster: Rc::clone(cluster),
             process,
+            principal: Principal::Cluster,
             root,
             machine,
             client,
@@ -180,6 +185,35 @@ impl Mount {
         let begin = |_| async move { client.unmount(Box::new(|| drop(done))) };
         self.process.clone().run(begin).await;
         let _ = unmounted.await;
+    }
+
+    /// Call before the first change.
+    pub(super) async fn use_keeper(&self) -> Arc<Keeper> {
+        let (client, keeper) = (self.client.clone(), Arc::new(Keeper::default()));
+        let journal = Arc::clone(&keeper);
+        let attach = |_| async move { client.use_journal(journal) };
+        self.process.clone().run(attach).await;
+        keeper
+    }
+
+    /// Kills the client's process, and lets another one commit the queue that the keeper has.
+    pub(super) async fn crash_worker(mut self, volume: &str, keeper: &Arc<Keeper>) {
+        self.machine.crash();
+        let (records, journal) = (keeper.records(), Arc::clone(keeper));
+        let config = ClientConfig {
+            volume: volume.into(),
+            read_only: false,
+            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+        };
+        self.process = (self.cluster.bed).start_process(&self.machine, self.principal);
+        let rescue = self.process.clone().run(|access| async move {
+            let client = driver::rescue_through(&access, config, &records).unwrap();
+            client.use_journal(journal);
+            client.resume();
+            client
+        });
+        self.client = rescue.await;
+        self.unmount().await;
     }
 
     /// Shortens the timeout of all further calls, if some of them are bound to fail.

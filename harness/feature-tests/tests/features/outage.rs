@@ -1,10 +1,12 @@
 //! A mount with unsynced changes crashes or loses the cluster. If it survives, its next fsync must report any loss,
-//! even if a snapshot has made it flush in between. The writer of an exclusive volume must keep its locks.
+//! even if a snapshot has made it flush in between. The writer of an exclusive volume must keep its locks. A crash of only
+//! the worker loses no closed file.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join;
+use polyfs_client::DEFERRED_QUEUE;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::VolumeEra;
@@ -14,6 +16,7 @@ use super::feature::Feature;
 use super::locks::HeldLock;
 use super::model::{Edit, FileId, Listing};
 use super::mount::{Mode, Mount, OpenFile};
+use super::scripted::check_reaching;
 use super::workload::{SMALL, Workload};
 
 /// The number of files that are created without an fsync.
@@ -23,6 +26,7 @@ pub(super) const OVERWRITE_OFFSET: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Crash,
+    WorkerCrash,
     Pause,
     Partition,
     QuorumLoss,
@@ -33,6 +37,8 @@ pub(super) async fn short(workload: &mut Workload) {
     let cluster = &workload.cluster;
     let kind = [Kind::Crash, Kind::Pause, Kind::Pause, Kind::Partition][cluster.within(0..4)];
     let millis = [cluster.within(11_000..13_000), 3_000][cluster.within(0..5) / 4];
+    let is_worker = kind == Kind::Crash && millis % 2 == 1;
+    let kind = if is_worker { Kind::WorkerCrash } else { kind };
     interrupt(workload, kind, millis).await;
 }
 
@@ -84,6 +90,11 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
     }
     workload.unmount(volume).await;
     let mount = workload.new_mount(volume, Mode::Write).await;
+    let mut keeper = None;
+    if kind == Kind::WorkerCrash {
+        mount.set_timeout(None).await;
+        keeper = Some(mount.use_keeper().await);
+    }
     // Until then the mount may not know that it can defer, and a recalled directory is not leased.
     cluster.sleep_ms(2_100).await;
     let lock = HeldLock::if_exclusive(workload, &mount, volume, files[0]).await;
@@ -97,7 +108,16 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
     cluster.may_lose_writes.set(true);
 
     let mut is_saved = false;
-    let snapshots = if kind == Kind::Crash {
+    let snapshots = if let Some(keeper) = keeper {
+        let model = workload.volume(volume);
+        mount.crash_worker(&model.name, &keeper).await;
+        // A fault may have ended the session, which loses the queue with or without a crash.
+        if !keeper.is_unsaved(DEFERRED_QUEUE) {
+            (unsynced.created.iter()).for_each(|(id, _)| model.tree.confirm(*id));
+            (cluster.journal).mark_if(stats.queued > 0, "deferred changes rescued");
+        }
+        Vec::from_iter(maybe_snapshot(workload, volume).await)
+    } else if kind == Kind::Crash {
         drop(mount);
         (cluster.journal).mark_if(stats.queued > 0, "mount crashed with deferred changes");
         Vec::from_iter(maybe_snapshot(workload, volume).await)
@@ -200,7 +220,7 @@ async fn disconnect(cluster: &Cluster, mount: &Mount, kind: Kind, millis: usize)
         Kind::Pause => mount.machine.pause(),
         Kind::Partition => cluster.world().network().isolate(&mount.machine),
         Kind::QuorumLoss => (1..bed.machines().len()).for_each(|node| bed.power_off(node)),
-        Kind::Crash => unreachable!("a crashed mount does not return"),
+        Kind::Crash | Kind::WorkerCrash => unreachable!("a crashed mount does not return"),
     }
     cluster.sleep_ms(millis).await;
     tracing::info!("the outage ends");
@@ -248,4 +268,22 @@ async fn sync(
         Err(error) => journal.violation(format!("writes discarded in an outage: {error:?}")),
     }
     synced.is_ok()
+}
+
+#[test]
+fn closed_files_survive_a_crash_of_the_worker() {
+    const FEATURES: &[Feature] = &[
+        Feature::Volumes,
+        Feature::Tokens,
+        Feature::Deferred,
+        Feature::Exclusive,
+        Feature::Snapshots,
+    ];
+    check_reaching(FEATURES, 3, &["deferred changes rescued"], |workload| {
+        Box::pin(async move {
+            for _ in 0..3 {
+                interrupt(workload, Kind::WorkerCrash, 0).await;
+            }
+        })
+    });
 }
