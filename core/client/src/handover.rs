@@ -128,6 +128,8 @@ impl Handover {
             parts.env.rescues = sender.rescues.saturating_add(1);
             parts.env.era = super::era::MountEra::import((sender.era, None));
             parts.session.import(sender.session.clone());
+        } else {
+            parts.session.leave_to_expire(&mut parts.env);
         }
         let (layer, mut cx) = parts.deferred_context();
         rescue::restore(layer, &mut cx, records);

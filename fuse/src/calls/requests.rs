@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use polyfs_client::diagnosis::IoCause;
 use polyfs_client::port::{CallId, Signal};
 use polyfs_collections::SortedMap;
-use polyfs_driver::{ClientHandle, Done, SnapshotDir};
+use polyfs_driver::{ClientHandle, CrashJournal as _, Done, SnapshotDir};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
 use polyfs_schema::place::Ino;

@@ -81,7 +81,7 @@ impl QueueLog {
                 partial = Some(Vec::new());
             }
             if let Some(record) = &mut partial {
-                let end = record.len() + usize::from((flags >> 32) as u16);
+                let end = record.len() + (flags >> 32 & 0xffff) as usize;
                 for slot in bytes.chunks(SLOT_BYTES).skip(1) {
                     record.extend_from_slice(&slot[WORD_BYTES..]);
                 }

@@ -97,19 +97,18 @@ impl Connection {
     ) -> io::Result<()> {
         let files = Arc::new(OpenFiles::load(&self.journal, 0)?);
         let records = files.with_journal(|it| it.queue_records())?;
-        match (!records.is_empty()).then(|| start(&records)) {
-            Some(Ok(client)) => {
+        match start(&records) {
+            Ok(client) => {
                 let (done, finished) = mpsc::channel::<()>();
                 client.use_journal(Arc::clone(&files) as _);
                 client.resume();
                 client.unmount(Box::new(|| drop(done)));
                 let _ = finished.recv();
             }
-            Some(Err(error)) => {
+            Err(error) => {
                 tracing::error!(%error, "deferred changes were lost in a worker crash");
                 files.set_unsaved(DEFERRED_QUEUE, true);
             }
-            None => {}
         }
         files.with_journal(Journal::clear_queue);
         Ok(())

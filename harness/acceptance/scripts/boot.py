@@ -49,12 +49,17 @@ def guards() -> None:
     bare = os.open("disk/web", os.O_RDONLY)
     sh(f"{HELPER} disk/web -o wait=60,timeout=5")
     os.mkdir("stray", dir_fd=bare)
-    with open("disk/web/unsaved", "wb", buffering=0) as file:
-        file.write(b"saved")
-        os.fsync(file.fileno())
-        node.kill()
-        node.wait()
-        file.write(b"lost")
+    file = os.open("disk/web/unsaved", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"saved")
+    os.fsync(file)
+    node.kill()
+    node.wait()
+    os.write(file, b"lost")
+    try:
+        os.close(file)
+    except OSError:
+        return
+    raise AssertionError("close succeeded without a node")
 
 
 def fstab() -> None:

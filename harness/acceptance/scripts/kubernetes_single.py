@@ -210,7 +210,8 @@ def check_default_metadata() -> None:
     until(
         "the volumes are checked",
         lambda: all(
-            "polyfs/defaults" in get("persistentvolumes", it)["metadata"]["annotations"]
+            "polyfs/defaults"
+            in request("GET", f"persistentvolumes/{it}")["metadata"]["annotations"]
             for it in names
         ),
     )
@@ -338,12 +339,7 @@ def basics(node: Node) -> None:
     check_writer()
     until(
         "the new leader has reset default_metadata",
-        lambda: (
-            "durable"
-            in output(
-                "kubectl -n polyfs exec ds/polyfs-agent -- polyfs settings get default_metadata"
-            )
-        ),
+        lambda: "durable" in json.dumps(polyfs("settings get default_metadata")),
     )
     kept = volume_of("kept")
     sh("kubectl delete pods,pvc --all --wait=false")

@@ -207,7 +207,8 @@ impl Mount {
         };
         self.process = (self.cluster.bed).start_process(&self.machine, self.principal);
         let rescue = self.process.clone().run(|access| async move {
-            let client = driver::rescue_through(&access, config, &records).unwrap();
+            let client =
+                driver::rescue_through(&access, config, &records).expect("the records are intact");
             client.use_journal(journal);
             client.resume();
             client
