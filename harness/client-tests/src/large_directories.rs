@@ -10,6 +10,7 @@ use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, VIEW_LIFE};
 use polyfs_schema::place::Cookie;
 use polyfs_schema::request::Answer;
 use polyfs_schema::vfs::{Call, Handle, LockOwner};
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::calls;
 use crate::cluster::{Cluster, Config, Packet, ROOT};
@@ -86,7 +87,12 @@ fn a_create_in_a_split_directory_takes_one_log_entry_and_no_query() {
     cluster.publish_map();
     cluster.pass(LEASE_TERM * 2);
     write_files(&mut cluster, 100..300);
-    assert_eq!(write_files(&mut cluster, 300..500), (0, 200));
+    // The second entry of each file commits its content at close.
+    assert_eq!(write_files(&mut cluster, 300..400), (0, 200));
+    cluster.clients[0]
+        .set_volume_settings(VolumeSettings::default().with(Setting::Exclusive, true));
+    write_files(&mut cluster, 400..500);
+    assert_eq!(write_files(&mut cluster, 500..700), (0, 200));
 }
 
 #[test]
