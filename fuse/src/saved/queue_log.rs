@@ -57,7 +57,7 @@ impl QueueLog {
                     last,
                 },
             );
-        } else if page == [0; PAGE_BYTES] {
+        } else if [0; PAGE_BYTES].starts_with(page) {
             self.free.push(index);
         } else {
             return false;
