@@ -98,7 +98,8 @@ fn resolve(
 ) {
     let (this, tid) = (Arc::clone(cx), caller.tid);
     cx.call(caller, call(cx, &place), move |outcome| {
-        let found = inode(&this, &outcome);
+        // A replay finds a moved inode under both of its names on purpose.
+        let found = inode(&this, &outcome).filter(|_| !this.requests.replayers.is_own(tid));
         let second = found.and_then(|it| this.recent_lookups.second_name(tid, it, &place));
         let Some((found, second)) = found.zip(second) else {
             return done(noted(&this, tid, place, outcome));
