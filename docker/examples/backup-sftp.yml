@@ -1,6 +1,6 @@
 # Backs up every volume to an SFTP server each hour. See docs/guides/backups.md.
 #
-#   openssl rand -hex 16 | tee passphrase | docker secret create backup-passphrase -
+#   (umask 077; openssl rand -hex 16 | tee passphrase) | docker secret create backup-passphrase -
 #   ssh-keygen -t ed25519 -N '' -f key && ssh-copy-id -i key me@nas
 #   docker secret create backup-key key
 #   ssh-keyscan nas | docker config create backup-known-hosts -

@@ -1,6 +1,6 @@
 # Backs up every volume to S3 each hour. See docs/guides/backups.md, and backup-sftp.yml for an SFTP server.
 #
-#   openssl rand -hex 16 | tee passphrase | docker secret create backup-passphrase -
+#   (umask 077; openssl rand -hex 16 | tee passphrase) | docker secret create backup-passphrase -
 #   printf '%s\n' AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=... AWS_REGION=... | docker secret create backup-credentials -
 #   TARGET=s3://BUCKET/polyfs docker stack deploy -c backup.yml backup
 #

@@ -1,6 +1,6 @@
 # PostgreSQL that moves to another host, with its data, when its host fails.
 #
-#   openssl rand -hex 16 | tee password | docker secret create postgres-password -
+#   (umask 077; openssl rand -hex 16 | tee password) | docker secret create postgres-password -
 #   docker stack deploy -c postgres.yml db
 #
 # Services on the network db_default reach it at postgres:5432.

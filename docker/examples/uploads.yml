@@ -1,8 +1,12 @@
-# A web server on every host, all serving the same uploads. It has no authentication: anyone who reaches it can upload.
+# A web server on every host, all serving the same uploads. Every request needs the password.
 #
+#   (umask 077; openssl rand -hex 16 >password)
+#   echo "web:{PLAIN}$(cat password)" | docker secret create uploads-users -
 #   docker stack deploy -c uploads.yml web
-#   curl -T photo.jpg http://host1:8080/
-#   curl -O http://host2:8080/photo.jpg
+#   curl -u web -T photo.jpg http://host1:8080/
+#   curl -u web -O http://host2:8080/photo.jpg
+#
+# HTTP is not encrypted: on an untrusted network, put a TLS proxy in front of it.
 version: "3.8"
 
 services:
@@ -10,6 +14,7 @@ services:
     image: nginx:stable
     configs:
       - {source: site, target: /etc/nginx/conf.d/default.conf}
+    secrets: [uploads-users]
     ports:
       - {target: 80, published: 8080, mode: host}
     volumes:
@@ -26,3 +31,6 @@ volumes:
 
 configs:
   site: {file: ./uploads.conf}
+
+secrets:
+  uploads-users: {external: true}

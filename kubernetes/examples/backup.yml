@@ -1,6 +1,6 @@
 # Backs up every volume each hour. See docs/guides/kubernetes-backups.md.
 #
-#   openssl rand -hex 16 >passphrase
+#   (umask 077; openssl rand -hex 16 >passphrase)
 #   kubectl -n polyfs create secret generic polyfs-backup-passphrase --from-file=passphrase
 #   kubectl -n polyfs create secret generic polyfs-backup --from-literal=TARGET=s3://BUCKET/polyfs \
 #     --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=... --from-literal=AWS_REGION=...

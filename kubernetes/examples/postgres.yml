@@ -1,6 +1,6 @@
 # PostgreSQL that moves to another node, with its data, when its node fails.
 #
-#   kubectl create secret generic postgres --from-literal=password="$(openssl rand -hex 16)"
+#   printf %s "$(openssl rand -hex 16)" | kubectl create secret generic postgres --from-file=password=/dev/stdin
 #   kubectl apply -f postgres.yml
 #
 # Pods in the namespace reach it at postgres:5432.

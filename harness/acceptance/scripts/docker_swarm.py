@@ -118,16 +118,21 @@ def reads_hello(host: Host) -> bool:
 
 
 def uploads(hosts: list[Host]) -> None:
+    hosts[0].sh("echo 'web:{PLAIN}test' | docker secret create uploads-users -")
     hosts[0].sh(f'{DEPLOY} -c "$STACKS/examples/uploads.yml" web')
     sh("head -c 30M /dev/urandom >photo")
-    put = f"curl -fsm 100 -T photo http://{hosts[0].address}:8080/"
+    put = f"curl -fsm 100 -u web:test -T photo http://{hosts[0].address}:8080/"
     until("nginx stores an upload", lambda: attempt(put).returncode == 0)
+    for request in "", "-T photo", "-u web:wrong":
+        url = f"http://{hosts[0].address}:8080/"
+        code = sh(f"curl -sm 100 -o /dev/null -w '%{{http_code}}' {request} {url}")
+        assert code == "401", (request, code)
     await_downloads(hosts)
 
 
 def await_downloads(hosts: list[Host]) -> None:
     gets = [
-        f"curl -fsm 100 http://{host.address}:8080/photo | cmp - photo"
+        f"curl -fsm 100 -u web:test http://{host.address}:8080/photo | cmp - photo"
         for host in hosts
     ]
     until(
