@@ -54,7 +54,7 @@ pub use read_only::{ReadOnlyDir, ReadOnlyFile};
 pub use resolver::{avoidable_delays, wait_for_lookups};
 pub use runtime::TokioRuntime;
 pub use tls::{
-    Credentials, CredentialsError, Token, load_disk_keys, new_secret, parse_disk_keys,
-    random_disk_key,
+    Credentials, CredentialsError, KnownPeers, PlaintextPeers, Token, load_disk_keys, new_secret,
+    parse_disk_keys, random_disk_key,
 };
 pub use xattr::set_xattr_at;

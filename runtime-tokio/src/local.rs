@@ -158,7 +158,8 @@ fn is_of_this_machine(address: SocketAddr) -> bool {
     address.ip().is_loopback() || source().is_ok_and(|source| source.ip() == address.ip())
 }
 
-fn is_believed(stream: &UnixStream) -> bool {
+/// Whether the peer is a process of root or of this process's user.
+pub(crate) fn is_believed(stream: &UnixStream) -> bool {
     let peer = stream.peer_cred();
     peer.is_ok_and(|peer| believes(nix::unistd::geteuid().as_raw(), peer.uid()))
 }

@@ -26,7 +26,8 @@ use crate::dial::{Attempt, race};
 use crate::local::LocalListener;
 use crate::sockets::{ReadHalf, WriteHalf, split_local, split_tcp};
 use crate::tls::{
-    ALERT_RECORD, Channel, Credentials, HANDSHAKE_RECORD, HandshakeError, TLS_REQUIRED,
+    ALERT_RECORD, Channel, Credentials, HANDSHAKE_RECORD, HandshakeError, PlaintextPeers,
+    TLS_REQUIRED,
 };
 use crate::{bulk, local, tcp};
 
@@ -267,8 +268,16 @@ async fn establish(
     address: SocketAddr,
     credentials: Option<Credentials>,
 ) -> Result<Connection, NetError> {
-    let Some(credentials) = credentials else {
-        return connect(address, None).await;
+    let credentials = match credentials {
+        Some(credentials) => credentials,
+        None => {
+            let connection = connect(address, None).await?;
+            // A server creates the secret before it listens.
+            match Credentials::awaited() {
+                Some(credentials) => credentials,
+                None => return Ok(connection),
+            }
+        }
     };
     let channel = Channel::outgoing(&credentials)?;
     let (sender, mut receiver) = connect(address, Some(channel)).await?;
@@ -276,6 +285,9 @@ async fn establish(
     let error = match timeout(HANDSHAKE_TIMEOUT, reader.handshake(&sender.way)).await {
         Ok(Ok(())) => {
             reader.opening = None;
+            if let Some(PlaintextPeers::Unknown(known)) = credentials.plaintext_peers() {
+                known.record(address, credentials.own_key());
+            }
             return Ok((sender, receiver));
         }
         Ok(Err(HandshakeError::Other(error))) => return Err(error),
@@ -283,10 +295,17 @@ async fn establish(
         Err(_) => return Err(NetError::Failed("the TLS handshake timed out".into())),
     };
     let channel = Channel::outgoing(&credentials)?;
-    match channel.fall_back() {
-        true => connect(address, Some(channel)).await,
-        false => Err(error.into()),
-    }
+    let Some(peers) = credentials
+        .plaintext_peers()
+        .filter(|_| channel.fall_back())
+    else {
+        return Err(error.into());
+    };
+    let (sender, receiver) = connect(address, Some(channel)).await?;
+    // Only a believed listener is reached through its local socket.
+    let server = (address, sender.is_local_socket());
+    peers.check_server(server, credentials.own_key(), error)?;
+    Ok((sender, receiver))
 }
 
 async fn connect(address: SocketAddr, channel: Option<Channel>) -> Result<Connection, NetError> {
@@ -306,16 +325,19 @@ impl Listener for SocketListener {
     type Receiver = SocketReceiver;
 
     async fn accept(&mut self) -> Result<(SocketSender, SocketReceiver, String), NetError> {
-        let channel = || self.credentials.as_ref().map(Channel::incoming).transpose();
+        let channel = |is_own_user| {
+            let incoming = |credentials| Channel::incoming(credentials, is_own_user);
+            self.credentials.as_ref().map(incoming).transpose()
+        };
         let ((sender, receiver), from) = tokio::select! {
             accepted = self.listener.accept() => {
                 let (stream, from) = accepted.map_err(|error| failed(&error))?;
-                (over_tcp(stream, channel()?)?, from.to_string())
+                (over_tcp(stream, channel(false)?)?, from.to_string())
             }
             accepted = accept_local(self.local.as_ref()) => {
                 let stream = accepted.map_err(|error| failed(&error))?;
-                let from = from_here(&stream);
-                (over_local(stream, channel()?)?, from)
+                let (from, channel) = (from_here(&stream), channel(local::is_believed(&stream))?);
+                (over_local(stream, channel)?, from)
             }
         };
         Ok((sender, receiver, from))

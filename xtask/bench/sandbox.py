@@ -45,6 +45,9 @@ def supervise(disk: Path) -> int:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("POLYFS_", "CEPH_", "PG"))}
     environment |= {
         HOME_VARIABLE: str(home),
+        # Nothing is read from the machine's default places, or left there.
+        "POLYFS_NO_SECRET": "1",
+        "POLYFS_WAYPOINT_STATE": "/dev/null",
         "POLYFS_CACHE": str(packages.CACHE),
         "PATH": f"{os.environ['PATH']}:/usr/sbin:{packages.CACHE}/bin",
         "PYTHONPATH": str(Path(__file__).parent.parent),

@@ -40,7 +40,7 @@ polyfs node --data /var/lib/polyfs --listen 10.0.0.11 --serve-waypoint
 polyfs node --data /var/lib/polyfs --listen 10.0.0.12 --waypoint 10.0.0.11
 polyfs node drain n3 --wait
 polyfs node remove n3
-polyfs waypoint --listen 0.0.0.0 --state /var/lib/polyfs-waypoint/clusters
+polyfs waypoint --listen 0.0.0.0
 polyfs settings get
 polyfs settings set dead_after 1h
 polyfs mount /mnt/polyfs --waypoint 10.0.0.11 --daemon

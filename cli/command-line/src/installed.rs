@@ -82,6 +82,7 @@ impl Installed {
         if let Some(secret) = &self.secret_file
             && !matches.contains_id("secret_file")
             && !matches.contains_id("token_file")
+            && matches.value_source("no_secret") != Some(ValueSource::CommandLine)
         {
             flags.extend(["--secret-file".into(), secret.into()]);
             let source = matches.value_source("allow_plaintext");
@@ -217,6 +218,7 @@ mod tests {
             ),
             ("status --waypoint A", "--secret-file /s --allow-plaintext"),
             ("--secret-file own status", "--waypoint=a:7790"),
+            ("status --no-secret", "--waypoint=a:7790"),
             ("status --waypoint a,other", ""),
             ("status --waypoint a:1", ""),
             ("status --node other", ""),

@@ -143,8 +143,9 @@ pub enum Command {
     ///
     /// Makes all nodes and waypoints refuse plaintext permanently.
     ///
-    /// First create a secret with `polyfs secret new`. Then restart each waypoint, node and mount, one at a time, with
-    /// --secret-file FILE --allow-plaintext.
+    /// First create a secret with `polyfs secret new`, and copy it to /etc/polyfs/secret on every machine. Then restart each
+    /// waypoint and node, one at a time and without --no-secret, and reload each mount. A process that gets the secret from
+    /// --secret-file also needs --allow-plaintext.
     Secure(Secure),
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
@@ -299,8 +300,9 @@ pub struct WaypointOptions {
     /// Where to listen: HOST or HOST:PORT [default port: 7790].
     #[arg(long, value_name = "ADDR", value_parser = values::waypoint_listen)]
     pub listen: Option<String>,
-    /// Record the cluster ID in this file, so that no node bootstraps a second cluster after a restart.
-    #[arg(long, value_name = "FILE")]
+    /// Record the cluster ID in this file, so that no node bootstraps a second cluster after a restart. /dev/null
+    /// records nothing. [default: a file for the port in /var/lib/polyfs-waypoints for root, else in ~/.local/share/polyfs-waypoints]
+    #[arg(long, value_name = "FILE", env = "POLYFS_WAYPOINT_STATE")]
     pub state: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Option<WaypointCommand>,

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use crate::installed::Installed;
@@ -77,7 +78,15 @@ fn parse_flags(
         return parse_flags(root, &[flags, &added, operands].concat(), None);
     }
     // Show the usage of the selected command, as clap's own errors do.
-    Invocation::from_arg_matches(&matches).map_err(|error| error.format(&mut command.clone()))
+    let invocation = Invocation::from_arg_matches(&matches);
+    let mut invocation = invocation.map_err(|error| error.format(&mut command.clone()))?;
+    // In every other conflict, the secret wins.
+    if own.value_source("no_secret") == Some(ValueSource::CommandLine)
+        && own.value_source("secret_file") == Some(ValueSource::EnvVariable)
+    {
+        invocation.credentials.secret_file = None;
+    }
+    Ok(invocation)
 }
 
 /// The innermost subcommand, and its matches.

@@ -11,6 +11,7 @@ use crate::CommonOptions;
 #[derive(Args, Debug)]
 pub struct CredentialOptions {
     /// Authenticate and encrypt all connections with the cluster secret in this file; see `polyfs secret new`.
+    /// [default: /etc/polyfs/secret for root, else ~/.config/polyfs/secret]
     #[arg(
         long,
         global = true,
@@ -30,6 +31,9 @@ pub struct CredentialOptions {
         hide_env_values = true
     )]
     pub token_file: Option<PathBuf>,
+    /// Neither use nor create the default secret. Anyone who can reach such a cluster, on any machine, has full access.
+    #[arg(long, global = true, help_heading = "Security", env = "POLYFS_NO_SECRET", value_parser = BoolishValueParser::new())]
+    pub no_secret: bool,
     /// While migrating to a secret, also accept peers that have none. `polyfs secure` ends this.
     #[arg(long, global = true, help_heading = "Security", env = "POLYFS_ALLOW_PLAINTEXT", value_parser = BoolishValueParser::new())]
     pub allow_plaintext: bool,
@@ -60,7 +64,7 @@ pub struct DiskKeyOptions {
 
 #[derive(Subcommand, Debug)]
 pub enum SecretCommand {
-    /// Print a new random cluster secret or disk key. Save it in a file, and pass that with --secret-file or --disk-key-file.
+    /// Print a new random cluster secret or disk key. Save it in /etc/polyfs/secret, or in a file for --secret-file or --disk-key-file.
     New,
 }
 

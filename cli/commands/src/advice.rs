@@ -135,7 +135,7 @@ impl Remedy {
             ),
             Self::StartWaypoint => (
                 "Correct --waypoint, or start the waypoint and open its port in the firewall.",
-                "polyfs waypoint --listen ADDR --state FILE",
+                "polyfs waypoint --listen ADDR",
             ),
             Self::StopRestoredNode => (
                 "Stop the restored node on its machine.",
@@ -157,7 +157,7 @@ impl Remedy {
                 "polyfs --version",
             ),
             Self::UseClusterSecret => (
-                "Pass the secret file that the nodes use, or none if they have none.",
+                "Pass the secret file that the nodes use, or --no-secret if they have none.",
                 "polyfs doctor --secret-file FILE",
             ),
             Self::SeparateClusters => (

@@ -19,6 +19,7 @@ use crate::{cluster, credentials, operator};
 const PREFIX: &str = "polyfs-login-";
 /// How long the cluster gets to reject a wrong secret.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const LINK_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
 pub(crate) fn run(options: &Console) -> anyhow::Result<()> {
     if options.valid_for < Duration::from_secs(1) {
@@ -29,9 +30,7 @@ pub(crate) fn run(options: &Console) -> anyhow::Result<()> {
     let reach = cluster::reach(&options.common.cluster);
     let Some(secret) = Credentials::installed() else {
         cluster::block_on(async { Ok(reach.await.map(drop)?) })?;
-        let text = format!(
-            "open {place}. Only a node with a secret asks for a token; to get one, pass --secret-file"
-        );
+        let text = format!("open {place}. The cluster has no secret, so it asks for no token");
         return operator::print(
             &options.common,
             &json!({ "token": null, "expires": null, "url": url }),
@@ -70,6 +69,18 @@ pub(crate) fn url(address: &str) -> String {
             format!("http://{}:{}/", host.display(), any.port())
         }
         _ => format!("http://{address}/"),
+    }
+}
+
+/// Prints a link that logs in to the console at `address`, if this process has a secret.
+pub(crate) fn print_link(address: &str) -> anyhow::Result<()> {
+    let expires = Timestamp::now().checked_add(LINK_LIFETIME)?;
+    match Credentials::installed().and_then(|secret| issue(&secret, expires)) {
+        Some(token) => credentials::notice_private(&format!(
+            "to log in, open {}#token={token} before {expires:.0}; `polyfs console` prints further tokens",
+            url(address)
+        )),
+        None => Ok(()),
     }
 }
 

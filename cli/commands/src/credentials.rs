@@ -8,6 +8,9 @@ use polyfs_command_line::{Command, Invocation, Node};
 use polyfs_mount::{goes_to_background, kept_secret, worker};
 use polyfs_runtime_tokio::Credentials;
 
+use crate::default_secret;
+use crate::listen::Server;
+
 /// Makes all connections of this process use the given credentials.
 pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
     let options = &invocation.credentials;
@@ -27,10 +30,10 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             | Command::ManPages { .. }
             | Command::Completions { .. },
             ..,
-        )
-        | (_, None, None) => return Ok(()),
+        ) => return Ok(()),
         (Command::Briefcase(command), ..) if !crate::briefcase::connects(command) => return Ok(()),
         (Command::Backup(command), ..) if !crate::backup::connects(command) => return Ok(()),
+        (_, None, None) => return install_default(invocation),
         // The checks of this machine need no secret.
         (Command::Doctor(_), None, _) => return Ok(()),
         // Only the worker connects, and a pipe can be read only once.
@@ -62,6 +65,43 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
     credentials
         .allowing_plaintext(options.allow_plaintext)
         .install();
+    Ok(())
+}
+
+fn install_default(invocation: &Invocation) -> anyhow::Result<()> {
+    let options = &invocation.credentials;
+    if options.no_secret {
+        return Ok(());
+    }
+    match &invocation.command {
+        // The agents keep their secret in the host directory.
+        Command::Docker(_) | Command::Kubernetes(_) => return Ok(()),
+        Command::Mount(command) if !worker::is_worker() => {
+            if let Some(path) = default_secret::path()
+                && !goes_to_background(command.daemon)
+            {
+                kept_secret::keep(&path);
+            }
+            return Ok(());
+        }
+        Command::Node(Node::Run(node)) => crate::node::check_address(node)?,
+        _ => {}
+    }
+    match Server::of(&invocation.command) {
+        Some(server) => default_secret::install_for_server(&server, options.allow_plaintext),
+        None => default_secret::install_for_client(options.allow_plaintext),
+    }
+}
+
+/// Prints a line with a login token to standard error. If that is a file, other users lose access to it first.
+pub(crate) fn notice_private(text: &str) -> anyhow::Result<()> {
+    let stderr = std::fs::File::from(std::io::stderr().as_fd().try_clone_to_owned()?);
+    let metadata = stderr.metadata()?;
+    let mode = metadata.permissions().mode();
+    if metadata.is_file() && mode & 0o004 != 0 {
+        stderr.set_permissions(std::fs::Permissions::from_mode(mode & 0o700))?;
+    }
+    output::notice(text);
     Ok(())
 }
 

@@ -144,7 +144,9 @@ fn load_for_agent(invocation: &Invocation, path: &Path) -> Result<()> {
 }
 
 fn is_cluster_secret(invocation: &Invocation, keys: &[DiskKey]) -> bool {
+    let installed = polyfs_runtime_tokio::Credentials::installed();
     let file = invocation.credentials.secret_file.as_deref();
+    let file = file.or_else(|| installed.as_ref().map(|it| it.path()));
     let secrets = file.filter(|it| it.is_file()).map(load_disk_keys);
     let secrets = secrets.and_then(Result::ok).unwrap_or_default();
     let is_current = |secret: &DiskKey| keys[0].unwrap(&secret.wrap(secret)).is_some();

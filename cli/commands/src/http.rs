@@ -43,6 +43,15 @@ pub(crate) struct Http(Option<Arc<Bridge>>);
 impl Http {
     /// Listens before the node joins, so that a wrong address changes nothing in the cluster.
     pub(crate) async fn listen(address: Option<&str>) -> anyhow::Result<Self> {
+        Self::start(address, false).await
+    }
+
+    /// Also prints a link that logs in.
+    pub(crate) async fn listen_with_link(address: Option<&str>) -> anyhow::Result<Self> {
+        Self::start(address, true).await
+    }
+
+    async fn start(address: Option<&str>, prints_link: bool) -> anyhow::Result<Self> {
         let Some(address) = address else {
             return Ok(Self(None));
         };
@@ -56,7 +65,14 @@ impl Http {
         if !bound.ip().is_loopback() && Credentials::installed().is_none() {
             tracing::warn!(%bound, "the web console needs no login, because this node has no secret");
         }
-        output::notice(&format!("console at {}", console::url(address)));
+        let address = match address.ends_with(":0") {
+            true => bound.to_string(),
+            false => address.to_owned(),
+        };
+        output::notice(&format!("console at {}", console::url(&address)));
+        if prints_link && let Err(error) = console::print_link(&address) {
+            tracing::warn!(%error, "cannot print a login link privately; run `polyfs console`");
+        }
         Ok(Self(Some(bridge)))
     }
 

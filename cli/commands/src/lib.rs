@@ -18,6 +18,7 @@ mod console;
 mod credentials;
 mod data_dir;
 mod data_disk;
+mod default_secret;
 mod disk_key;
 mod disks;
 mod docker;

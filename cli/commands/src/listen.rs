@@ -1,23 +1,102 @@
 //! Checks of the addresses that nodes and waypoints listen at.
 
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use polyfs_command_line::{Command, Node, NodeOptions, WaypointOptions};
 use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::SocketNet;
 use polyfs_schema::security::TlsMode;
 
+/// A command that accepts connections.
+#[derive(Default)]
+pub(crate) struct Server {
+    /// An address at which it serves other machines, whose secret it must share. `up` has none: it is the first machine.
+    pub(crate) shared_address: Option<String>,
+    /// The data directories of a node.
+    pub(crate) directories: Vec<PathBuf>,
+}
+
+impl Server {
+    pub(crate) fn of(command: &Command) -> Option<Self> {
+        match command {
+            Command::Up(_) => Some(Self::default()),
+            Command::Node(Node::Run(node)) => Some(Self {
+                shared_address: shared_address(node),
+                directories: node.directories(),
+            }),
+            Command::Waypoint(WaypointOptions {
+                command: None,
+                listen: Some(listen),
+                ..
+            }) => Some(Self {
+                shared_address: (!is_loopback(listen)).then(|| listen.clone()),
+                directories: Vec::new(),
+            }),
+            _ => None,
+        }
+    }
+}
+
+/// No other machine can use a node that advertises a loopback address.
+fn shared_address(node: &NodeOptions) -> Option<String> {
+    let own = (!node.advertise.as_deref().is_some_and(is_loopback)).then_some(&node.listen);
+    let mut addresses = own.into_iter().chain(node.serve_waypoint.iter().flatten());
+    addresses.find(|it| !is_loopback(it)).cloned()
+}
+
 /// `0.0.0.0` and `[::]` name every address of this machine and none that can be dialled.
 pub(crate) fn is_unspecified(address: &str) -> bool {
-    let parsed = address.parse::<std::net::SocketAddr>();
+    let parsed = address.parse::<SocketAddr>();
     parsed.is_ok_and(|address| address.ip().is_unspecified())
+}
+
+/// For `HOST` or `HOST:PORT`. Names are not resolved: a machine's own name often has a loopback address only there.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    let ip = address.parse::<SocketAddr>().map(|it| it.ip());
+    match ip.or_else(|_| address.trim_matches(['[', ']']).parse::<IpAddr>()) {
+        Ok(ip) => ip.to_canonical().is_loopback(),
+        Err(_) => address.split(':').next() == Some("localhost"),
+    }
 }
 
 /// Warns if other machines can connect to `listen` without authentication.
 pub(crate) fn warn_if_open(listen: &str) {
-    let parsed = listen.parse::<std::net::SocketAddr>();
-    let is_local =
-        parsed.is_ok_and(|address| address.ip().is_loopback()) || listen.starts_with("localhost:");
-    if !is_local && SocketNet.tls_mode() == TlsMode::Off {
+    if !is_loopback(listen) && SocketNet.tls_mode() == TlsMode::Off {
         tracing::warn!(
-            "listening at {listen}: traffic is not authenticated or encrypted; pass --secret-file (see `polyfs secret new`)"
+            "listening at {listen} with --no-secret: traffic is not authenticated or encrypted"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_that_other_machines_can_use_must_share_its_secret() {
+        for (line, expected) in [
+            ("up m --listen 10.0.0.1", None),
+            ("waypoint --listen localhost", None),
+            ("waypoint --listen [::1]", None),
+            ("waypoint --listen 0.0.0.0", Some("0.0.0.0:7790")),
+            ("waypoint --listen localhost.a", Some("localhost.a:7790")),
+            ("node --data d --listen 127.0.0.2 --serve-waypoint", None),
+            ("node --data d --listen 10.0.0.1", Some("10.0.0.1:7791")),
+            ("node --data d --listen 0.0.0.0 --advertise 127.0.0.1", None),
+            (
+                "node --data d --listen 0.0.0.0 --advertise web",
+                Some("0.0.0.0:7791"),
+            ),
+            (
+                "node --data d --listen 127.0.0.1 --serve-waypoint=0.0.0.0",
+                Some("0.0.0.0:7790"),
+            ),
+        ] {
+            let words = std::iter::once("polyfs").chain(line.split(' '));
+            let parsed = polyfs_command_line::parse(words.map(Into::into).collect()).unwrap();
+            let server = Server::of(&parsed.command).unwrap();
+            assert_eq!(server.shared_address.as_deref(), expected, "{line}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::docker::maintenance;
 use crate::hosts::NodeReport;
 use crate::http::Http;
 use crate::listen::{is_unspecified, warn_if_open};
-use crate::{cluster, mount, path_checks, waypoint};
+use crate::{cluster, default_secret, mount, path_checks, waypoint};
 
 /// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
@@ -69,6 +69,11 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         Some(memory_bytes),
     )
     .await?;
+    let mut addresses = opened.saved_addresses()?;
+    if addresses.is_empty() {
+        addresses.push(opened.address().to_owned());
+    }
+    opened.persist_tls_mode(default_secret::migration(&addresses))?;
     let http = Http::listen(options.http.as_deref()).await?;
     if let Some(level) = options.max_feature_level {
         opened.limit_level(Level(level));

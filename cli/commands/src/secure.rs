@@ -12,7 +12,7 @@ use polyfs_command_line::security_options::Secure;
 use polyfs_master::status::NodeState;
 use polyfs_net::runtime::Net as _;
 use polyfs_net::waypoint;
-use polyfs_runtime_tokio::{Credentials, SocketNet};
+use polyfs_runtime_tokio::{Credentials, PlaintextPeers, SocketNet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::security::{SecurityReport, TlsMode, TokenLine, TokenRequest, TokenResponse};
 use serde::Serialize;
@@ -77,7 +77,7 @@ impl fmt::Display for SecurityWarning {
 /// The TLS state of the nodes that responded.
 #[derive(Default)]
 pub(crate) struct Survey {
-    /// This process got in without a secret, and asked no node.
+    /// No node has a secret.
     is_open: bool,
     reports: BTreeMap<NodeId, SecurityReport>,
 }
@@ -109,19 +109,29 @@ impl Survey {
 
     async fn ask(access: &ClusterAccess, nodes: Vec<NodeId>, timeout: Duration) -> Self {
         let is_open = SocketNet.tls_mode() == TlsMode::Off;
-        let reports = match is_open {
-            true => BTreeMap::new(),
-            false => security::survey(access, nodes, false, timeout).await,
-        };
+        if is_open {
+            return Self::without_secret();
+        }
+        let reports = security::survey(access, nodes, false, timeout).await;
+        // The default secret does not show that a migration has begun.
+        let peers = Credentials::installed().and_then(|it| it.plaintext_peers());
+        if matches!(peers, Some(PlaintextPeers::Unknown(_)))
+            && reports.values().map(|it| it.mode).max() == Some(TlsMode::Off)
+        {
+            return Self::without_secret();
+        }
         Self { is_open, reports }
     }
 
-    #[cfg(test)]
     pub(crate) fn without_secret() -> Self {
         Self {
             is_open: true,
             ..Self::default()
         }
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        self.is_open
     }
 
     /// The least strict mode of any node.
@@ -222,7 +232,7 @@ const fn name(mode: TlsMode) -> &'static str {
 pub(crate) fn run(options: &Secure) -> anyhow::Result<()> {
     let Some(credentials) = Credentials::installed() else {
         return Err(usage(
-            "`polyfs secure` needs the cluster secret; pass --secret-file or set POLYFS_SECRET_FILE",
+            "`polyfs secure` needs the cluster secret; put it in /etc/polyfs/secret, pass --secret-file, or set POLYFS_SECRET_FILE",
         ));
     };
     // To tell the peers that have no secret from those that are down.
@@ -241,7 +251,7 @@ async fn secure(options: &Secure) -> anyhow::Result<()> {
         let obstacles = obstacles(&access, &nodes, waypoints).await;
         ensure!(
             obstacles.is_empty(),
-            "{}. Restart them with --secret-file --allow-plaintext, or pass --force to disconnect them. Nothing was changed",
+            "{}. Restart or reload them with the secret in its default place, or with --secret-file --allow-plaintext; or pass --force to disconnect them. Nothing was changed",
             obstacles.join("; ")
         );
     }

@@ -29,11 +29,16 @@ pub(crate) fn run(command: &TokenCommand) -> anyhow::Result<()> {
 }
 
 async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyhow::Result<()> {
-    let token = Credentials::installed().and_then(|secret| secret.issue_token(volume, read_only));
-    let token = token.ok_or_else(|| {
+    let no_secret = || {
         usage("tokens need a cluster with a secret; pass --secret-file or set POLYFS_SECRET_FILE")
-    })?;
+    };
+    let token = Credentials::installed().and_then(|secret| secret.issue_token(volume, read_only));
+    let token = token.ok_or_else(no_secret)?;
     let access = cluster::reach(&options.cluster).await?;
+    let survey = secure::Survey::of_all(&access).await;
+    if survey.is_open() {
+        return Err(no_secret());
+    }
     let key = token.public_key();
     let new = NewToken {
         key,
@@ -42,7 +47,7 @@ async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyho
         read_only,
     };
     security::request(&access, TokenRequest::Create(new)).await?;
-    if secure::Survey::of_all(&access).await.mode() <= Some(TlsMode::Optional) {
+    if survey.mode() <= Some(TlsMode::Optional) {
         output::notice(
             "warning: tokens restrict nothing while the cluster accepts plaintext; run `polyfs secure`",
         );

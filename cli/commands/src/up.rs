@@ -16,15 +16,15 @@ use polyfs_connect::cluster::LOCAL_WAYPOINT;
 use polyfs_daemon::node::{self, JoinConfig, OpenedNode, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
 use polyfs_mount::in_process::{Ended, VOLUME};
-use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_runtime_tokio::{PlaintextPeers, TokioRuntime};
 use polyfs_schema::volume::{Setting, VolumeError};
 
 use crate::cluster::ClusterAccess;
 use crate::data_dir::{data_dir, node_directory};
 use crate::hosts::NodeReport;
 use crate::http::Http;
-use crate::listen::warn_if_open;
-use crate::{cluster, mount, path_checks};
+use crate::listen::{is_loopback, warn_if_open};
+use crate::{cluster, default_secret, mount, path_checks};
 
 /// How long a resumed cluster may take to raise its feature level.
 const LEVEL_WAIT: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     if options.listen.is_some() {
         runtime.keep_log_apart();
     }
-    let http = Http::listen(options.http.as_deref()).await?;
+    let http = Http::listen_with_link(options.http.as_deref()).await?;
     let mut end = signals::listen()?;
     let mut nodes = tokio::select! {
         biased;
@@ -150,6 +150,10 @@ async fn start_nodes(
         let (listen, memory) = (addresses.node(number)?, Some(memory_bytes));
         opened.push(node::open_within(runtime, &data, headroom, &listen, None, memory).await?);
     }
+    let migration = migration(options, &*opened[0])?;
+    for node in &opened {
+        node.persist_tls_mode(migration.clone())?;
+    }
     let is_new = !opened.iter().any(|node| node.is_member());
     // Without `--listen` no other machine can be bootstrapping, so the waypoint's start-up delay can be skipped.
     if is_new && options.listen.is_none() {
@@ -161,7 +165,10 @@ async fn start_nodes(
     if options.listen.is_some() {
         crate::boot_id::warn_without(&opened[0].zone(None)?);
     }
-    let waypoint = serve_waypoint(runtime, options.listen).await?;
+    let waypoint = match options.listen {
+        Some(listen) => crate::waypoint::serve_in(runtime, &listen.to_string(), data).await?,
+        None => serve_local_waypoint(runtime).await?,
+    };
     // Start the members first: they admit the nodes that have lost their data.
     let (members, fresh): (Vec<_>, Vec<_>) = opened.into_iter().partition(|node| node.is_member());
     let mut nodes = Vec::new();
@@ -195,15 +202,18 @@ fn share_zone(nodes: &[Box<dyn OpenedNode>], listen: SocketAddr) -> anyhow::Resu
     Ok(())
 }
 
-/// Serves at `--listen`, or else at the default local address. If that is taken, as by another `polyfs up`, picks a free
-/// port and logs it.
-async fn serve_waypoint(
-    runtime: &TokioRuntime,
-    listen: Option<SocketAddr>,
-) -> Result<String, WaypointError> {
-    if let Some(listen) = listen {
-        return waypoint::serve(runtime, &listen.to_string(), None).await;
-    }
+/// A filesystem that was open is closed at once, unless other machines may depend on it: it has other members, or it was on
+/// the network and its operator has put a secret in place.
+fn migration(options: &Up, first: &dyn OpenedNode) -> anyhow::Result<Option<PlaintextPeers>> {
+    let addresses = first.saved_addresses()?;
+    let has_others = addresses.len() > usize::from(options.nodes);
+    let was_shared = !addresses.iter().all(|it| is_loopback(it));
+    let is_needed = has_others || was_shared && !default_secret::is_new();
+    Ok(default_secret::migration(&addresses).filter(|_| is_needed && options.listen.is_some()))
+}
+
+/// Serves at the default local address. If that is taken, as by another `polyfs up`, picks a free port and logs it.
+async fn serve_local_waypoint(runtime: &TokioRuntime) -> Result<String, WaypointError> {
     let taken = match waypoint::serve(runtime, LOCAL_WAYPOINT, None).await {
         Err(WaypointError::Net(error)) => error,
         served => return served,

@@ -10,17 +10,25 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals;
 use polyfs_command_line::values::WAYPOINT_PORT;
 use polyfs_command_line::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
-use polyfs_daemon::waypoint::{persist_tls_mode, serve};
+use polyfs_daemon::credentials::persist_mode;
+use polyfs_daemon::waypoint::serve;
 use polyfs_net::waypoint::ask;
-use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
+use polyfs_runtime_tokio::{Lock, LockError, TokioDir, TokioRuntime, lock_file};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::waypoint::{Answer, Request};
 
-use crate::cluster;
-use crate::listen::warn_if_open;
+use crate::data_dir::data_dir;
+use crate::listen::{is_loopback, warn_if_open};
+use crate::{cluster, default_secret};
 
 /// The state of `--serve-waypoint`, in a data directory.
 pub(crate) const NODE_STATE_FILE: &str = "waypoint/clusters";
+/// The directory of the default state files, beside the default data directory.
+const DEFAULT_STATES: &str = "polyfs-waypoints";
+/// The value of `--state` that records nothing.
+const NO_STATE: &str = "/dev/null";
+
+type State = ((Arc<TokioDir>, String), Lock);
 
 /// Serves until a signal arrives, or runs `forget`.
 pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
@@ -34,8 +42,28 @@ pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
 async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     warn_if_open(listen);
     let runtime = TokioRuntime::new();
-    state.map(crate::data_disk::check_waypoint).transpose()?;
-    let (state, _lock) = state.map(state_file).transpose()?.unzip();
+    let open = |path: &Path| {
+        crate::data_disk::check_waypoint(path)?;
+        state_file(path, listen)
+    };
+    let state = match state {
+        Some(path) if path == Path::new(NO_STATE) => None,
+        Some(path) => Some(open(path)?),
+        // No node can find such a waypoint again after a restart.
+        None if listen.ends_with(":0") => None,
+        None => {
+            let opened = data_dir(None)
+                .ok()
+                .context("this user has no home directory");
+            let opened = opened
+                .and_then(|it| open_default(&it.with_file_name(DEFAULT_STATES), listen, open));
+            Some(
+                opened
+                    .context("cannot use the waypoint's default state file; pass --state FILE")?,
+            )
+        }
+    };
+    let (state, _lock) = state.unzip();
     let mut end = signals::listen()?;
     let address = serve(&runtime, listen, state)
         .await
@@ -45,9 +73,38 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the waypoint of `polyfs node --serve-waypoint`, if there is one. Returns the waypoints that the node uses.
+/// Opens the file of the port, which still applies after the machine's address has changed. A waypoint on loopback, or a
+/// second one on that port, has a file for its address.
+fn open_default<T>(
+    directory: &Path,
+    listen: &str,
+    open: impl Fn(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let (host, port) = listen.rsplit_once(':').unwrap_or_default();
+    let own = directory.join(format!("{port}-{host}"));
+    if is_loopback(listen) || own.exists() {
+        return open(&own);
+    }
+    match open(&directory.join(port)) {
+        Err(error) if matches!(error.downcast_ref(), Some(LockError::InUse(_))) => open(&own),
+        opened => opened,
+    }
+}
+
+/// Serves a waypoint whose state is in the data directory of a node of this process. Returns the bound address.
 ///
-/// A node holds the lock of the data directory, which covers the waypoint's state.
+/// The node holds the lock of the data directory, which covers that state.
+pub(crate) async fn serve_in(
+    runtime: &TokioRuntime,
+    listen: &str,
+    data: &Path,
+) -> anyhow::Result<String> {
+    let (state, _lock) = state_file(&data.join(NODE_STATE_FILE), listen)?;
+    let served = serve(runtime, listen, Some(state)).await;
+    served.with_context(|| format!("cannot serve the waypoint at {listen}"))
+}
+
+/// Starts the waypoint of `polyfs node --serve-waypoint`, if there is one. Returns the waypoints that the node uses.
 pub(crate) async fn for_node(
     runtime: &TokioRuntime,
     options: &NodeOptions,
@@ -57,13 +114,7 @@ pub(crate) async fn for_node(
         return Ok(options.waypoint.clone());
     };
     let listen = listen.unwrap_or_else(|| at_port(&options.listen, WAYPOINT_PORT));
-    let (state, _lock) = state_file(&options.data.join(NODE_STATE_FILE))?;
-    // The new subdirectory must survive a power failure.
-    std::fs::File::open(&options.data)?.sync_all()?;
-    let bound: SocketAddr = serve(runtime, &listen, Some(state))
-        .await
-        .with_context(|| format!("cannot serve the waypoint at {listen}"))?
-        .parse()?;
+    let bound: SocketAddr = serve_in(runtime, &listen, &options.data).await?.parse()?;
     let own = if bound.ip().is_unspecified() {
         at_port(advertised, bound.port())
     } else {
@@ -97,7 +148,7 @@ fn is_unlisted(own: &str, listed: &[String]) -> bool {
 }
 
 /// Opens and locks a waypoint's state file. Two waypoints that shared one would overwrite each other's clusters.
-fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
+fn state_file(path: &Path, listen: &str) -> anyhow::Result<State> {
     let name = path.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not a file path", path.display()))?;
     if name.starts_with('.') {
@@ -110,11 +161,16 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or_else(|| Path::new("."));
-    std::fs::create_dir_all(parent)
-        .with_context(|| format!("cannot create {}", parent.display()))?;
+    if !parent.is_dir() {
+        // The new directory must survive a power failure.
+        std::fs::create_dir_all(parent)
+            .and_then(|()| std::fs::File::open(parent.join(".."))?.sync_all())
+            .with_context(|| format!("cannot create {}", parent.display()))?;
+    }
     let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
     let lock = lock_file(path)?;
-    persist_tls_mode(path)?;
+    let migration = default_secret::migration(&[listen.to_owned()]).filter(|_| path.exists());
+    persist_mode(|marker| path.with_added_extension(marker), migration)?;
     // The waypoint outlives a failed disk, which must be unmounted for its replacement.
     Ok(((Arc::new(dir.without_descriptor()), name.to_owned()), lock))
 }
@@ -189,5 +245,30 @@ async fn send_forget(
             _ => Err(ForgetError::Unknown),
         },
         Err(error) => Err(ForgetError::Failed(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_state_follows_the_port_unless_another_waypoint_uses_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = |listen| {
+            let open = |path: &Path| {
+                let lock = lock_file(path)?;
+                std::fs::write(path, "")?;
+                Ok((path.file_name().unwrap().to_owned(), lock))
+            };
+            open_default(directory.path(), listen, open).unwrap()
+        };
+        assert_eq!(start("127.0.0.1:7790").0, "7790-127.0.0.1");
+        let first = start("10.0.0.1:7790");
+        assert_eq!(first.0, "7790");
+        assert_eq!(start("10.0.0.2:7790").0, "7790-10.0.0.2");
+        drop(first);
+        assert_eq!(start("10.0.0.2:7790").0, "7790-10.0.0.2");
+        assert_eq!(start("0.0.0.0:7790").0, "7790");
     }
 }

@@ -5,7 +5,7 @@
 //! is generic or an `async fn`, and no public type contains a node: callers get trait objects and boxed futures.
 #![warn(missing_docs)]
 
-mod credentials;
+pub mod credentials;
 pub mod encryption;
 pub mod handle;
 pub mod node;

@@ -12,7 +12,9 @@ use polyfs_net::runtime::{Listener as _, Net};
 use polyfs_raft::memory::MemoryBudget;
 use polyfs_raft::store::{STATE_FILE, Store, StoreOpenError};
 use polyfs_raft::{identity, machines};
-use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, database_dir, lock_data_dir};
+use polyfs_runtime_tokio::{
+    Headroom, Lock, PlaintextPeers, TokioDir, TokioRuntime, database_dir, lock_data_dir,
+};
 use polyfs_schema::ids::{ClusterId, NodeId, StoreId};
 use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
@@ -36,6 +38,12 @@ pub trait OpenedNode {
 
     /// Whether the node already belongs to a cluster.
     fn is_member(&self) -> bool;
+
+    /// The addresses of the cluster's nodes at the last checkpoint.
+    fn saved_addresses(&self) -> anyhow::Result<Vec<String>>;
+
+    /// [`credentials::persist_mode`] for its data directory. `migration` applies only to a member.
+    fn persist_tls_mode(&self, migration: Option<PlaintextPeers>) -> anyhow::Result<()>;
 
     /// Disables the feature levels after `newest`.
     fn limit_level(&mut self, newest: Level);
@@ -188,7 +196,6 @@ impl Opened {
             .await
             .with_context(|| describe(data))?;
         store.memory = memory;
-        credentials::persist_mode(|marker| data.join(marker))?;
         Ok(Self {
             runtime: runtime.clone(),
             data: data.to_path_buf(),
@@ -255,6 +262,15 @@ impl OpenedNode for Opened {
 
     fn is_member(&self) -> bool {
         self.store.identity.member.is_some()
+    }
+
+    fn saved_addresses(&self) -> anyhow::Result<Vec<String>> {
+        polyfs_server::peers::saved_addresses(&self.store).with_context(|| describe(&self.data))
+    }
+
+    fn persist_tls_mode(&self, migration: Option<PlaintextPeers>) -> anyhow::Result<()> {
+        let migration = migration.filter(|_| self.is_member());
+        credentials::persist_mode(|marker| self.data.join(marker), migration)
     }
 
     fn limit_level(&mut self, newest: Level) {

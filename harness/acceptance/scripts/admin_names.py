@@ -28,7 +28,7 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
         [BINARY, *words.split()],
-        env=variables,
+        env={"POLYFS_NO_SECRET": "1"} | variables,
         capture_output=True,
         text=True,
         timeout=90,

@@ -18,7 +18,18 @@ from pathlib import Path
 from typing import Any
 
 from mirror_targets import Bucket, Tree, sftp, sh, until
-from mirrors import BINARY, CASE, SIZES, TOOLS, Process, passed, run, spawn, stop
+from mirrors import (
+    BINARY,
+    CASE,
+    SIZES,
+    TOOLS,
+    Process,
+    passed,
+    reset_environment,
+    run,
+    spawn,
+    stop,
+)
 
 KEY = "--passphrase-file passphrase"
 MIB = 1 << 20
@@ -540,9 +551,7 @@ def check_postgres(count: int) -> None:
 
 def main(case: Callable[[], None]) -> None:
     assert os.getpid() == 1, "run this in new namespaces"
-    path = os.environ["PATH"]
-    os.environ.clear()
-    os.environ.update(PATH=path, POLYFS_STATE_DIR="state")
+    reset_environment(POLYFS_STATE_DIR="state")
     os.umask(0o022)
     sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
     Path("passphrase").write_text("open sesame\n")

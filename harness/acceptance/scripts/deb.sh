@@ -81,7 +81,10 @@ chattr -i part || umount part
 
 fails 1 volum mount -t polyfs 127.0.0.1 web -o volum=web,$secret
 fails 32 absent mount -t polyfs 127.0.0.1 web -o volume=absent,$secret
-fails 32 secret mount -t polyfs 127.0.0.1 web
+fails 32 secret mount -t polyfs 127.0.0.1 web -o no-secret
+mount -t polyfs 127.0.0.1 web -o volume=web
+cmp expected web/public/file
+umount web
 mount --fake -t polyfs 127.0.0.1 web -o $secret
 fails 32 'not a mountpoint' mountpoint web
 

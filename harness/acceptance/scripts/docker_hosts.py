@@ -30,6 +30,8 @@ ENVIRONMENT = {
     + "/usr/sbin:/usr/bin:/sbin:/bin",
     "DOCKER_ROOT": DOCKER_ROOT,
     "HOME": str(WORK),
+    "POLYFS_NO_SECRET": "1",
+    "POLYFS_WAYPOINT_STATE": "/dev/null",
     "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE": "1",
     "COMPOSE_HTTP_TIMEOUT": "180",
 }

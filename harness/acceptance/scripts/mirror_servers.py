@@ -18,6 +18,7 @@ from mirrors import (
     mount,
     once,
     passed,
+    reset_environment,
     run,
     same,
 )
@@ -115,9 +116,7 @@ def check_ceph(volume: Tree) -> None:
 
 def main() -> None:
     assert os.getpid() == 1, "run this in new namespaces"
-    path = os.environ["PATH"]
-    os.environ.clear()
-    os.environ.update(PATH=path, POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
+    reset_environment(POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
     os.umask(0o022)
     sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
     cases = {"pure-ftpd": check_pure_ftpd, "rclone": check_rclone, "ceph": check_ceph}

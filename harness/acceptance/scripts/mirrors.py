@@ -513,11 +513,17 @@ def benchmark() -> None:
     passed("all targets are met")
 
 
+def reset_environment(**variables: str) -> None:
+    """Drops the user's credentials for mirror targets, among other things."""
+    names = "PATH", "POLYFS_NO_SECRET", "POLYFS_WAYPOINT_STATE"
+    kept = {it: os.environ[it] for it in names if it in os.environ}
+    os.environ.clear()
+    os.environ.update(kept, **variables)
+
+
 def main(*more: Callable[[], None]) -> None:
     assert os.getpid() == 1, "run this in new namespaces"
-    path = os.environ["PATH"]
-    os.environ.clear()
-    os.environ.update(PATH=path, POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
+    reset_environment(POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
     os.umask(0o022)
     sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
     cases = {it.__name__: it for it in (lock, guards, large, cleanup, benchmark)}

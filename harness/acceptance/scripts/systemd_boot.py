@@ -40,6 +40,7 @@ SETTINGS = """POLYFS_ADVERTISE=10.77.0.1
 POLYFS_WAYPOINT=10.77.0.1
 POLYFS_OPTIONS=--serve-waypoint --capacity 1GiB
 POLYFS_DATA=/disks/a,/disks/b
+POLYFS_NO_SECRET=1
 """
 
 

@@ -264,7 +264,7 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     if test.id.starts_with("takeover-") || test.id == database_volumes::ALL_OUTAGES.id {
         install::databases()?;
     }
-    if test.id == "boot-units" || test.id == systemd::HOSTS.id {
+    if ["boot-units", "closed-packages", systemd::HOSTS.id].contains(&test.id) {
         systemd::install(&workspace.root)?;
     }
     if test.id == "notify-programs" {

@@ -89,7 +89,15 @@ pub fn tail(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// A command that dies with this process, even if that is killed (where `setpriv` exists).
+/// Keeps `polyfs` from using or creating the machine's default secret and waypoint state. A named secret still applies, and
+/// earlier releases ignore these variables.
+pub const WITHOUT_DEFAULT_PLACES: [(&str, &str); 2] = [
+    ("POLYFS_NO_SECRET", "1"),
+    ("POLYFS_WAYPOINT_STATE", "/dev/null"),
+];
+
+/// A command that dies with this process, even if that is killed (where `setpriv` exists). Its environment has
+/// [`WITHOUT_DEFAULT_PLACES`].
 pub fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
     static SETPRIV: OnceLock<bool> = OnceLock::new();
     let available = *SETPRIV.get_or_init(|| {
@@ -99,11 +107,12 @@ pub fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
             .status()
             .is_ok_and(|status| status.success())
     });
-    if !available {
-        return Command::new(program);
+    let mut command = Command::new(&program);
+    if available {
+        command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM", "--"]).arg(program);
     }
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "TERM", "--"]).arg(program);
+    command.envs(WITHOUT_DEFAULT_PLACES);
     command
 }
 

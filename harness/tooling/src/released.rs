@@ -11,9 +11,11 @@ use crate::install;
 use crate::workspace::Workspace;
 
 /// The commit of the latest release.
-pub const LATEST: &str = "2908ce9";
+pub const LATEST: &str = "09f5de6";
+/// The last release whose clusters had no secret by default.
+pub const LAST_OPEN: &str = "09f5de6";
 /// The commits of the other releases, oldest first.
-const EARLIER: &[&str] = &["b6a809c", "893bb70", "67875bb"];
+const EARLIER: &[&str] = &["b6a809c", "893bb70", "67875bb", "2908ce9"];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 const VERSION_LIMIT: Duration = Duration::from_secs(60);
 
@@ -87,7 +89,7 @@ mod tests {
     #[test]
     fn only_the_commit_of_a_release_identifies_it() {
         assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some("893bb70"));
-        assert_eq!(release_in("polyfs 0.3.0 (2908ce90)"), Some(LATEST));
+        assert_eq!(release_in("polyfs 0.4.0 (09f5de6d)"), Some(LATEST));
         assert_eq!(release_in("polyfs 0.1.0 (1e6ed893bb70)"), None);
         assert_eq!(release_in("polyfs 0.1.0 (unknown)"), None);
     }

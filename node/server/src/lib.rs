@@ -24,7 +24,7 @@ pub mod node;
 mod node_metrics;
 pub mod offline;
 mod parts;
-mod peers;
+pub mod peers;
 mod quotas;
 mod replica_reports;
 mod replicas;

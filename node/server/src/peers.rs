@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
+use polyfs_raft::store::Store;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::node::Peers;
 use polyfs_schema::stored::Stored;
@@ -14,6 +15,20 @@ use crate::error::NodeError;
 
 /// The name of the node record that holds [`Peers`].
 pub(crate) const PEERS: &str = "peers";
+
+/// The addresses of the cluster's nodes, as `store` last saved them.
+///
+/// # Errors
+/// When the state database fails.
+pub fn saved_addresses<R: Runtime>(store: &Store<R>) -> Result<Vec<String>, StoreError> {
+    let Some(bytes) = store.db.view()?.get_node(PEERS)? else {
+        return Ok(Vec::new());
+    };
+    Ok(Peers::from_stored(&bytes)?
+        .addresses
+        .into_values()
+        .collect())
+}
 
 /// The addresses of nodes and the locations of replicas, as last saved.
 pub(crate) struct PeerStore<R: Runtime> {

@@ -12,6 +12,7 @@ use rustls::{AlertDescription, Connection, Error};
 use super::config::{KeySet, UNCHECKED_PAYLOADS};
 use super::credentials::Credentials;
 use super::keys::{Endorsement, is_endorsed, public_key_in};
+use super::plaintext::PlaintextPeers;
 
 /// The first byte of a TLS handshake record.
 pub(crate) const HANDSHAKE_RECORD: u8 = 0x16;
@@ -70,6 +71,8 @@ pub(crate) struct Channel {
     keys: Arc<KeySet>,
     tls: Mutex<Connection>,
     established: OnceLock<Established>,
+    /// The peer has connected, and must use TLS even while others need not.
+    needs_tls: bool,
 }
 
 impl Channel {
@@ -83,8 +86,13 @@ impl Channel {
         Ok(channel)
     }
 
-    pub(crate) fn incoming(credentials: &Credentials) -> Result<Self, NetError> {
-        Self::new(credentials, KeySet::accept)
+    /// `is_own_user`: the peer is a local process of root or of this process's user.
+    pub(crate) fn incoming(credentials: &Credentials, is_own_user: bool) -> Result<Self, NetError> {
+        let is_for_all = matches!(credentials.plaintext_peers(), Some(PlaintextPeers::All));
+        Ok(Self {
+            needs_tls: !is_own_user && !is_for_all,
+            ..Self::new(credentials, KeySet::accept)?
+        })
     }
 
     fn new(
@@ -99,12 +107,14 @@ impl Channel {
             keys,
             tls: Mutex::new(tls),
             established: OnceLock::new(),
+            needs_tls: false,
         })
     }
 
     /// Skips the handshake if plaintext is allowed; returns whether it is.
     pub(crate) fn fall_back(&self) -> bool {
-        self.credentials.mode() == TlsMode::Optional
+        !self.needs_tls
+            && self.credentials.mode() == TlsMode::Optional
             && self.established.set(Established::Plaintext).is_ok()
     }
 
@@ -227,7 +237,7 @@ impl Channel {
         };
         match (is_other_key, &self.keys.token) {
             (true, None) => NetError::Denied(
-                "wrong secret: the peer has a different one; use the same --secret-file on every machine",
+                "wrong secret: the peer has a different one; use the same --secret-file on every machine, or copy it to the default place (/etc/polyfs/secret for root)",
             ),
             (true, Some(_)) => NetError::Denied(
                 "the token belongs to another cluster or to a removed secret; create a new one with `polyfs token create VOLUME`",

@@ -13,10 +13,13 @@ use polyfs_schema::security::{PublicKey, TlsMode};
 use super::config::KeySet;
 use super::files::{self, CredentialsError, Token};
 use super::keys::login_expiry;
+use super::plaintext::PlaintextPeers;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
 static INSTALLED: RwLock<Option<Credentials>> = RwLock::new(None);
+/// See [`Credentials::install_when_present`].
+static AWAITED: Mutex<Option<(PathBuf, PlaintextPeers)>> = Mutex::new(None);
 
 type Parser = fn(&[u8]) -> Result<KeySet, &'static str>;
 
@@ -31,6 +34,7 @@ struct Inner {
     keys: RwLock<Arc<KeySet>>,
     reloader: Once,
     allows_plaintext: AtomicBool,
+    plaintext_peers: Mutex<PlaintextPeers>,
     /// Set by `polyfs secure`; overrides `allows_plaintext`.
     is_enforced: AtomicBool,
     /// The marker files that have yet to record `is_enforced`.
@@ -70,6 +74,7 @@ impl Credentials {
             parse,
             reloader: Once::new(),
             allows_plaintext: AtomicBool::new(false),
+            plaintext_peers: Mutex::new(PlaintextPeers::All),
             is_enforced: AtomicBool::new(false),
             markers: Mutex::default(),
         })))
@@ -79,8 +84,45 @@ impl Credentials {
     #[must_use]
     pub fn allowing_plaintext(self, allow: bool) -> Self {
         let allow = allow && self.token().is_none();
+        *self.0.plaintext_peers.lock() = PlaintextPeers::All;
         self.0.allows_plaintext.store(allow, Ordering::Release);
         self
+    }
+
+    /// As [`Self::allowing_plaintext`], for some peers.
+    #[must_use]
+    pub fn allowing_plaintext_with(self, peers: PlaintextPeers) -> Self {
+        *self.0.plaintext_peers.lock() = peers;
+        let allow = self.token().is_none();
+        self.0.allows_plaintext.store(allow, Ordering::Release);
+        self
+    }
+
+    /// The peers that may use plaintext now.
+    #[must_use]
+    pub fn plaintext_peers(&self) -> Option<PlaintextPeers> {
+        (self.mode() == TlsMode::Optional).then(|| self.0.plaintext_peers.lock().clone())
+    }
+
+    /// Installs the secret in `path` at the first outgoing connection that finds it there.
+    pub fn install_when_present(path: PathBuf, peers: PlaintextPeers) {
+        *AWAITED.lock() = Some((path, peers));
+    }
+
+    /// The secret of [`Self::install_when_present`], if it has appeared.
+    pub(crate) fn awaited() -> Option<Self> {
+        let awaited = AWAITED.lock();
+        let (path, peers) = awaited.as_ref()?;
+        if Self::installed().is_none() {
+            let found = Self::from_secret_file(path).ok()?;
+            found.allowing_plaintext_with(peers.clone()).install();
+        }
+        Self::installed()
+    }
+
+    /// The key with which this process connects.
+    pub(crate) fn own_key(&self) -> PublicKey {
+        self.0.keys.read().own.public()
     }
 
     /// Makes [`SocketNet`](crate::SocketNet) use these credentials for later listeners and outgoing connections.

@@ -8,6 +8,7 @@ mod config;
 mod credentials;
 mod files;
 mod keys;
+mod plaintext;
 #[cfg(test)]
 mod tests;
 
@@ -16,3 +17,4 @@ pub use credentials::Credentials;
 pub use files::{
     CredentialsError, Token, load_disk_keys, new_secret, parse_disk_keys, random_disk_key,
 };
+pub use plaintext::{KnownPeers, PlaintextPeers};

@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::files::{parse_secrets, parse_token};
 use super::keys::{Key, is_endorsed};
-use super::{Credentials, new_secret};
+use super::{Credentials, PlaintextPeers, new_secret};
 use crate::{SocketNet, SocketReceiver, SocketSender};
 
 const OLD: &str = "0123456789abcdef0123456789abcdef";
@@ -187,6 +187,20 @@ async fn mismatched_credentials_are_denied_with_the_cause() {
     assert_denied(connect(&ours, &token(OLD)).await, "wrong secret");
     let [old, new] = [OLD, NEW].map(|text| secret(text).allowing_plaintext(true));
     assert_denied(connect(&new, &old).await, "wrong secret");
+}
+
+#[tokio::test]
+async fn plaintext_for_the_own_user_is_refused_over_tcp() {
+    let ours = secret(OLD).allowing_plaintext_with(PlaintextPeers::OwnUser);
+    connect(&SocketNet, &ours).await.unwrap();
+    connect(&ours, &SocketNet).await.unwrap();
+    let mut listener = ours.listen("127.0.0.1:0").await.unwrap();
+    let stranger = tokio::net::TcpStream::connect(listener.address()).await;
+    let mut stranger = stranger.unwrap();
+    let magic = polyfs_net::frame::MAGIC.to_le_bytes();
+    stranger.write_all(&magic).await.unwrap();
+    let (_sender, mut receiver, _) = listener.accept().await.unwrap();
+    assert!(matches!(receiver.receive().await, Err(NetError::Denied(_))));
 }
 
 #[tokio::test]

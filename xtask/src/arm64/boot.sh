@@ -9,6 +9,7 @@ shift 4
 here=$(dirname "$0")
 
 host=192.0.2.1
+export POLYFS_NO_SECRET=1 POLYFS_WAYPOINT_STATE=/dev/null
 busybox ip link set lo up
 busybox ip address add "$host/32" dev lo
 "$native" waypoint --listen "$host:7790" &

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Usage: init.sh HOST [TEST...]
 # The arm64 guest's first process: joins the host's cluster with a node on ext4, runs the mount tests and powers off.
-export PATH=/usr/bin:/usr/sbin POLYFS_WAYPOINT=$1:7790
+export PATH=/usr/bin:/usr/sbin POLYFS_WAYPOINT=$1:7790 POLYFS_NO_SECRET=1
 
 prepare() {
   mount -t proc proc /proc

@@ -11,6 +11,7 @@ here=$(dirname "$0")
 
 # Only mounts depend on the kernel, and an emulated node would be too slow.
 host=192.0.2.1
+export POLYFS_NO_SECRET=1 POLYFS_WAYPOINT_STATE=/dev/null
 busybox ip link set lo up
 busybox ip address add "$host/32" dev lo
 "$binary" waypoint --listen "$host:7790" &

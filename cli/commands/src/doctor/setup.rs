@@ -255,8 +255,8 @@ fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {
                 "polyfs secure",
             ),
             SecurityWarning::NoSecret => (
-                "Create a secret, restart every process with --secret-file FILE --allow-plaintext, then run `polyfs secure`.",
-                "polyfs secret new > FILE",
+                "Create a secret and copy it to every machine. Restart each waypoint and node without --no-secret, reload each mount, then run `polyfs secure`.",
+                "polyfs secret new > /etc/polyfs/secret",
             ),
         };
         found.push(Problem::Security(warning).warning(warning.summary(), fix));

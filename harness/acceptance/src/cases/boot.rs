@@ -30,17 +30,18 @@ pub(super) const UNITS: TestCase = TestCase {
     id: "boot-units",
     title: "a systemd host with late disks starts its node, mounts and services, and saves their writes at shutdown",
     limit: UNITS_LIMIT,
-    run: units,
+    run: |context| on_systemd(context, "systemd_boot.py"),
     ..systemd::HOSTS
 };
 
-fn units(context: &Context) -> Result<Measurement> {
+/// Runs a script that installs the .deb on a host with systemd.
+pub(super) fn on_systemd(context: &Context, file: &str) -> Result<Measurement> {
     let deb = packages::packager(context).deb()?;
     let tree = systemd::install(&context.root)?;
-    let script = r#"exec unshare --net --pid --mount-proc --kill-child python3 -B "$1/harness/acceptance/scripts/systemd_boot.py" "$2" "$3""#;
+    let script = r#"exec unshare --net --pid --mount-proc --kill-child python3 -B "$1/harness/acceptance/scripts/$0" "$2" "$3""#;
     let mut command = process::command("bash");
-    command.args(["-ec", script, "boot-units"]);
+    command.args(["-ec", script, file]);
     command.args([&context.root, &deb, &tree]);
     command.current_dir(context.directory("host")?);
-    process::check("systemd_boot.py", &mut command, UNITS_LIMIT).map(|it| count_checks(&it))
+    process::check(file, &mut command, UNITS_LIMIT).map(|it| count_checks(&it))
 }

@@ -6,6 +6,7 @@ mod bad_usage;
 mod boot;
 mod briefcase;
 mod build;
+pub(crate) mod closed;
 pub(crate) mod console;
 mod controller;
 mod copy;
@@ -101,6 +102,8 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &formation::GROW,
     &formation::MEMBERS,
     &console::CONSOLE,
+    &closed::UP,
+    &closed::LOOPBACK,
     &security::SECRET,
     &security::TOKENS,
     &security::CAPTURE,
@@ -257,6 +260,10 @@ pub(crate) const LONG: &[&TestCase] = &[
     &erasure::SPACE,
     &erasure::BENCHMARK,
     &security::COST,
+    &closed::DOCKER,
+    &closed::PACKAGES,
+    &closed::MANIFEST,
+    &closed::CHART,
     &suites::FSX,
     &suites::APPS,
     &sharing::LIMITS,
@@ -364,7 +371,12 @@ pub(crate) const DEFERRED: &[&TestCase] = &[
 
 /// Finds a test by its ID.
 pub(crate) fn find(id: &str) -> Option<&'static TestCase> {
-    let unlisted = [&upgrade::ROLLING, &upgrade::VOLUMES, &fixture::GENERATE];
+    let unlisted = [
+        &upgrade::ROLLING,
+        &upgrade::VOLUMES,
+        &closed::UPGRADE,
+        &fixture::GENERATE,
+    ];
     let mut all = DEFAULT.iter().chain(LONG).copied().chain(unlisted);
     all.find(|test| test.id == id)
 }
