@@ -7,6 +7,7 @@ use std::time::Duration;
 use polyfs_connect::cluster::ClusterAddress;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::task::{MOUNT_ID_VARIABLE, MountId};
 
 /// A process serves one mount.
 static FORCES_NOTIFICATIONS: AtomicBool = AtomicBool::new(false);
@@ -84,6 +85,12 @@ impl ClientSettings {
             own => client.set_timeout(own),
         }
         client.set_sync_on_close(self.sync_on_close);
+        if let Some(id) = std::env::var(MOUNT_ID_VARIABLE)
+            .ok()
+            .and_then(|it| it.parse().ok())
+        {
+            client.set_mount_id(MountId(id));
+        }
         if FORCES_NOTIFICATIONS.load(Ordering::Acquire) {
             polyfs_driver::notify::force(client);
         }

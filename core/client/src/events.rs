@@ -11,10 +11,11 @@ use super::parts::Parts;
 use super::requests::receive::RequestEvent;
 use super::requests::{receive, send, transfers};
 use super::session::SessionEvent;
-use super::takeover::{check, tracking};
+use super::takeover::{self, check, tracking};
 use super::timers::Wake;
 use super::{era_notices, session_loss, unmount};
 use crate::port::Input;
+use crate::programs::{FenceCause, ProgramId};
 
 /// Handles one input, then the timers that are due.
 pub(super) fn handle(parts: &mut Parts, input: Input) {
@@ -173,6 +174,23 @@ fn on_session_event(parts: &mut Parts, event: SessionEvent) {
             lease::introduce_session(&mut parts.content_context());
         }
         SessionEvent::Reconfirmed => parts.requests.unpark(),
+        SessionEvent::Attended(containers) => {
+            for id in containers
+                .released
+                .iter()
+                .filter_map(|it| ProgramId::of_container(it))
+            {
+                takeover::unfence(parts, id);
+            }
+            for id in containers
+                .replaced
+                .iter()
+                .filter_map(|it| ProgramId::of_container(it))
+            {
+                takeover::fence(parts, id, FenceCause::Replaced);
+            }
+            parts.requests.unpark();
+        }
         SessionEvent::Ended => session_loss::recover(parts),
         SessionEvent::Map(lines) => {
             parts.regions.replace(lines);

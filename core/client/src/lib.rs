@@ -23,6 +23,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod attendance;
 mod calls;
 mod content;
 mod deadlines;
@@ -71,6 +72,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::mount_health::Trouble;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotName;
+use polyfs_schema::task::MountId;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{CallContext, Handle, LockOwner, LockRange};
 use polyfs_schema::volume::VolumeSettings;
@@ -184,6 +186,11 @@ impl Client {
     #[must_use]
     pub fn paused_since(&self, since: Instant) -> Duration {
         self.parts.env.deadlines.paused_since(since)
+    }
+
+    /// Names the mount for the claims of its containers, so that it fences those that are replaced. Call it before any call.
+    pub const fn set_mount_id(&mut self, mount: MountId) {
+        self.parts.session.set_mount_id(mount);
     }
 
     /// Reports a feature level that the cluster has reached. The client's level never falls.

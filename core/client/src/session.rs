@@ -15,11 +15,13 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
+use polyfs_schema::task::{MountId, TaskReply};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::FsStats;
 use polyfs_schema::volume::Setting;
 use polyfs_schema::writer::{OpenWriter, WriterRefusal};
 
+use super::attendance::{Attendance, Replacements};
 use super::env::Env;
 use super::ids::TaskId;
 use super::timers::Wake;
@@ -48,6 +50,8 @@ enum Purpose {
     Pin(SessionId),
     /// Reports whether the mount has no timeout.
     Patience(SessionId, bool),
+    /// Asks which containers were replaced.
+    Attend(SessionId),
 }
 
 /// An open session.
@@ -108,6 +112,7 @@ pub(super) struct Session {
     renewed_level: Option<Level>,
     /// The session that the master knows to have no timeout (P21).
     patient: Option<SessionId>,
+    attendance: Attendance,
 }
 
 impl Session {
@@ -133,6 +138,7 @@ impl Session {
             is_exclusive: None,
             renewed_level: None,
             patient: None,
+            attendance: Attendance::new(),
         }
     }
 
@@ -162,6 +168,16 @@ impl Session {
     /// Whether the master knows that the mount has no timeout.
     pub(super) fn is_patient(&self) -> bool {
         self.patient.is_some() && self.patient == self.latest
+    }
+
+    /// Whether the open session's mount knows which of its containers it must fence (P23).
+    pub(super) fn is_attended(&self, env: &Env) -> bool {
+        self.live()
+            .is_none_or(|live| self.attendance.permits(env.level, live.id))
+    }
+
+    pub(super) const fn set_mount_id(&mut self, mount: MountId) {
+        self.attendance.mount = Some(mount);
     }
 
     /// Whether close(2) must wait for write-back, because that may fail for lack of space.
@@ -220,6 +236,12 @@ impl Session {
                     self.send_once(env, Purpose::Pin(live.id), request);
                 }
                 self.report_patience(env, live.id);
+                if let Some(request) =
+                    self.attendance
+                        .request(env.level, live.id, now >= self.renew_at)
+                {
+                    self.send_once(env, Purpose::Attend(live.id), MasterRequest::Task(request));
+                }
                 if now >= self.renew_at {
                     self.renew_at = now + SESSION_RENEWAL;
                     self.send_once(
@@ -370,6 +392,7 @@ impl Session {
             | Purpose::Map
             | Purpose::MapChanges
             | Purpose::Patience(..)
+            | Purpose::Attend(_)
             | Purpose::Pin(_) => env.timers.set(again, Wake::Session),
         }
     }
@@ -431,6 +454,7 @@ impl Session {
                     self.patient = is_patient.then_some(session);
                 }
             }
+            MasterReply::Task(reply) => return self.on_attended(purpose, reply),
             MasterReply::Closed => self.on_closed(env),
             MasterReply::SessionOver => {
                 if purpose == Purpose::Close {
@@ -460,6 +484,16 @@ impl Session {
             | MasterReply::Operator(_) => {}
         }
         None
+    }
+
+    fn on_attended(&mut self, purpose: Purpose, reply: TaskReply) -> Option<SessionEvent> {
+        let live = self.live().filter(|it| purpose == Purpose::Attend(it.id))?;
+        let TaskReply::Replaced(replaced) = reply else {
+            return None;
+        };
+        Some(SessionEvent::Attended(
+            self.attendance.on_response(live.id, replaced),
+        ))
     }
 
     fn on_map(&mut self, purpose: Purpose, version: u64, lines: Vec<RegionLine>) -> SessionEvent {
@@ -645,6 +679,7 @@ pub(super) enum SessionEvent {
     },
     /// A session that might have expired is alive.
     Reconfirmed,
+    Attended(Replacements),
     Ended,
     Map(Vec<RegionLine>),
     MapChanges(Vec<RegionLine>),

@@ -32,6 +32,7 @@ pub mod snapshot;
 pub mod space;
 pub mod state;
 pub mod status;
+pub mod tasks;
 pub mod tolerance;
 pub mod volume;
 pub mod waypoint;

@@ -58,11 +58,26 @@ pub enum Output {
     ProposeEnd(SessionId),
 }
 
+/// Whether a session's mount can reach the master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Presence {
+    /// It has just renewed the session.
+    Present,
+    /// The session's term is over.
+    Absent,
+    /// Its next renewal, or the end of its term, will tell.
+    Unknown,
+}
+
 struct Expiry {
     until: Instant,
     ending: bool,
     /// The shortest retention that a review has allowed since the last renewal; `None` before the first.
     retention: Option<Duration>,
+    /// When this master last renewed it.
+    renewed_at: Option<Instant>,
+    /// It ends with its term, whatever its mount does.
+    is_revoked: bool,
 }
 
 impl Expiry {
@@ -71,12 +86,15 @@ impl Expiry {
             until,
             ending: false,
             retention: None,
+            renewed_at: None,
+            is_revoked: false,
         }
     }
 
     /// When the session's end is proposed next.
     fn deadline(&self) -> Instant {
-        self.until + self.retention.filter(|_| !self.ending).unwrap_or_default()
+        let retention = self.retention.filter(|_| !self.ending && !self.is_revoked);
+        self.until + retention.unwrap_or_default()
     }
 
     /// Whether it will be retained, and its term is over or nearly so.
@@ -182,6 +200,25 @@ impl Sessions {
         }
     }
 
+    /// Renews the session no more, and ends it with its term (P23).
+    pub fn revoke(&mut self, session: SessionId) {
+        if let Some(expiry) = self.expiries.get_mut(&session) {
+            expiry.is_revoked = true;
+            self.next_expiry = self.next_expiry.min(expiry.deadline());
+        }
+    }
+
+    /// Only a renewal `within` this time shows that the mount is present.
+    #[must_use]
+    pub fn presence(&self, now: Instant, session: SessionId, within: Duration) -> Presence {
+        let expiry = self.expiries.get(&session);
+        match expiry.filter(|it| !it.ending && now < it.until) {
+            None => Presence::Absent,
+            Some(it) if it.renewed_at.is_some_and(|at| now.since(at) < within) => Presence::Present,
+            Some(_) => Presence::Unknown,
+        }
+    }
+
     /// The sessions whose terms are over, but which can still be renewed.
     pub fn retained(&self, now: Instant) -> impl Iterator<Item = SessionId> {
         let all = self.expiries.iter();
@@ -216,12 +253,14 @@ impl Sessions {
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
         let Some(known) = self.expiries.get_mut(&session).filter(|known| {
-            (!known.ending && known.deadline() > now) || planted!("session_revived_while_ending")
+            (!known.ending && !known.is_revoked && known.deadline() > now)
+                || planted!("session_revived_while_ending")
         }) else {
             // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };
         (known.until, known.retention) = (now + term_with_drift(), None);
+        known.renewed_at = Some(now);
         self.count += 1;
         let renewal = Renewal((self.term << 32) | self.count);
         self.outputs.push_back(Output::Renewed { token, renewal });

@@ -15,6 +15,7 @@ mod renames;
 pub mod retention;
 mod snapshots;
 mod successors;
+pub(crate) mod task_claims;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
@@ -110,6 +111,8 @@ pub struct MasterState {
     copy_only: BTreeSet<NodeId>,
     /// The sessions whose mounts have no timeout.
     patient: BTreeSet<SessionId>,
+    /// The claims of containers.
+    pub(crate) tasks: task_claims::TaskTable,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
     /// `None` unless [`StateVersions`] is applying an entry.
@@ -214,6 +217,7 @@ impl MasterState {
             tags: BTreeMap::new(),
             copy_only: BTreeSet::new(),
             patient: BTreeSet::new(),
+            tasks: task_claims::TaskTable::default(),
             applying_at: None,
             journal: None,
         }
@@ -381,6 +385,7 @@ impl MasterState {
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
             Entry::WritesLost(id, loss) => write_losses::apply(&mut self.write_losses, id, loss),
+            Entry::Task(entry) => task_claims::apply(self, entry),
             Entry::Tell { topic, what, why } => {
                 self.record_event_text(topic, what, why);
                 Reply::Done
@@ -690,6 +695,7 @@ impl MasterState {
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
+            .chain(self.tasks.pieces())
             .chain(events)
             .chain([Piece::Level(self.level)])
     }
@@ -736,6 +742,8 @@ impl MasterState {
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Patient(id) => drop(state.patient.insert(id)),
                 Piece::CopyOnly(id) => drop(state.copy_only.insert(id)),
+                Piece::MountClaims(id, value) => drop(state.tasks.mounts.insert(id, value)),
+                Piece::Services(id, value) => drop(state.tasks.swarms.insert(id, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

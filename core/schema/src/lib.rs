@@ -87,6 +87,7 @@ pub mod stale;
 pub mod stamp;
 pub mod status;
 pub mod stored;
+pub mod task;
 #[cfg(test)]
 mod tests;
 pub mod time;

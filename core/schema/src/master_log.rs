@@ -299,6 +299,8 @@ pub enum Entry {
     WritesLost(VolumeId, super::mount_health::WriteLoss),
     /// [`Self::Join`] for a node that is copy-only until its next start. Level 10.
     JoinCopyOnly(super::master_rpc::Joiner),
+    /// A change of the claims of containers. Level 11.
+    Task(super::task::TaskEntry),
 }
 
 impl Entry {

@@ -100,6 +100,8 @@ pub enum MasterRequest {
     MountHealth(super::mount_health::MountHealthRequest),
     /// [`Self::Join`] for a node that is copy-only until its next start. Level 10.
     JoinCopyOnly(Joiner),
+    /// A request about the claims of containers (P23). Level 11.
+    Task(super::task::TaskRequest),
 }
 
 impl MasterRequest {
@@ -207,4 +209,6 @@ pub enum MasterReply {
     PatientSet,
     /// The response to [`MasterRequest::MountHealth`].
     MountHealth(super::mount_health::MountHealthReply),
+    /// The response to [`MasterRequest::Task`].
+    Task(super::task::TaskReply),
 }

@@ -187,6 +187,10 @@ pub enum Piece {
     WriteLosses(VolumeId, Vec<super::mount_health::WriteLoss>),
     /// A copy-only node. Level 10.
     CopyOnly(NodeId),
+    /// The claims of a mount's containers. Level 11.
+    MountClaims(super::task::MountId, super::task::MountClaims),
+    /// The services with volumes in the swarm with this ID. Level 11.
+    Services(String, Vec<super::task::Service>),
 }
 
 impl Group {

@@ -22,6 +22,7 @@ pub mod shard;
 pub mod shard_health;
 pub mod snapshot;
 pub mod status;
+pub mod tasks;
 pub mod tolerance;
 pub mod volume;
 

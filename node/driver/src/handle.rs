@@ -17,6 +17,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotName;
+use polyfs_schema::task::MountId;
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_schema::volume::{VolumeSettings, VolumeStats};
@@ -193,6 +194,11 @@ impl ClientHandle {
     #[must_use]
     pub fn volume_settings(&self) -> VolumeSettings {
         self.0.inner().lock().client.volume_settings()
+    }
+
+    /// See [`polyfs_client::Client::set_mount_id`].
+    pub fn set_mount_id(&self, mount: MountId) {
+        self.0.inner().lock().client.set_mount_id(mount);
     }
 
     /// Sets the prefix of the paths in log messages.

@@ -370,6 +370,7 @@ impl Mount {
                         | MasterRequest::Status
                         | MasterRequest::TypedStatus
                         | MasterRequest::MountHealth(_)
+                        | MasterRequest::Task(_)
                         | MasterRequest::Join(_)
                         | MasterRequest::JoinCopyOnly(_)
                         | MasterRequest::OpenWriter(_)

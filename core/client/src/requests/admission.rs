@@ -53,6 +53,7 @@ pub(crate) fn assign_slots(cx: &mut RequestContext<'_>) {
         let group = line.map(|line| line.group);
         let is_unavailable = |group| cx.requests.probes.is_unavailable(cx.env.now.mono, group);
         if pending.awaits_reclaim(cx.locks)
+            || !cx.session.is_attended(cx.env)
             || pending.awaits_check(cx.env)
             || (doubts_locks && is_unfenced(&pending.body))
             || group.is_some_and(is_unavailable)

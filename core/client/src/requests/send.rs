@@ -121,7 +121,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         .session
         .live()
         .filter(|_| !cx.env.era.withholds(&pending.body) && !pending.awaits_reclaim(cx.locks))
-        .filter(|_| !pending.awaits_check(cx.env));
+        .filter(|_| cx.session.is_attended(cx.env) && !pending.awaits_check(cx.env));
     let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
         cx.requests.parked.insert(id);
         return;

@@ -4,11 +4,13 @@
 //! of their records. Debug builds check that after each entry.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use core::mem::swap;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::host::Reporter;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
+use polyfs_schema::task::MountId;
 
 use super::{MasterState, Piece};
 
@@ -20,6 +22,8 @@ pub(super) enum RecordId {
     Session(SessionId),
     Host(Reporter),
     Tags(NodeId),
+    MountClaims(MountId),
+    Services(String),
 }
 
 /// The records that an entry may have changed, as they were before it.
@@ -44,6 +48,12 @@ impl MasterState {
             RecordId::Session(id) => Piece::Session(*id, self.sessions.get(id)?.clone()),
             RecordId::Host(id) => Piece::Host(id.clone(), self.hosts.get(id)?.clone()),
             RecordId::Tags(id) => Piece::Tags(*id, self.tags.get(id)?.clone()),
+            RecordId::MountClaims(id) => {
+                Piece::MountClaims(*id, self.tasks.mounts.get(id)?.clone())
+            }
+            RecordId::Services(id) => {
+                Piece::Services(id.clone(), self.tasks.swarms.get(id)?.clone())
+            }
         })
     }
 
@@ -54,6 +64,10 @@ impl MasterState {
             RecordId::Group(id) => copy(&mut self.groups, &source.groups, *id),
             RecordId::Session(id) => copy(&mut self.sessions, &source.sessions, *id),
             RecordId::Tags(id) => copy(&mut self.tags, &source.tags, *id),
+            RecordId::MountClaims(id) => copy(&mut self.tasks.mounts, &source.tasks.mounts, *id),
+            RecordId::Services(id) => {
+                copy(&mut self.tasks.swarms, &source.tasks.swarms, id.clone())
+            }
             RecordId::Host(id) => match source.hosts.get(id) {
                 Some(record) => drop(self.hosts.insert(id.clone(), record.clone())),
                 None => drop(self.hosts.remove(id)),
@@ -76,6 +90,7 @@ impl MasterState {
         swap(&mut self.sessions, &mut other.sessions);
         swap(&mut self.hosts, &mut other.hosts);
         swap(&mut self.tags, &mut other.tags);
+        swap(&mut self.tasks, &mut other.tasks);
     }
 }
 

@@ -82,6 +82,8 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Declaration(id, _) => (0x5d, id.0.to_be_bytes().to_vec()),
         Piece::WriteLosses(id, _) => (0x5e, id.0.to_be_bytes().to_vec()),
         Piece::CopyOnly(id) => (0x5f, id.0.to_be_bytes().to_vec()),
+        Piece::MountClaims(id, _) => (0x70, id.0.to_be_bytes().to_vec()),
+        Piece::Services(id, _) => (0x71, id.as_bytes().to_vec()),
         Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
         Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
         Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),

@@ -21,7 +21,7 @@ use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
     appends, backup, copies, copy_only, courtesy, database, default_metadata, dormancy, exclusive,
-    import, locks, lost_pool, maintenance, notifications, outage, pools, walk,
+    import, locks, lost_pool, maintenance, notifications, outage, pools, task_claims, walk,
 };
 
 /// These bound the cost of a run.
@@ -111,6 +111,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     copies::replace,        Some(Feature::Copies),    1, 0, true;
     copy_only::convert,     Some(Feature::CopyOnlyNodes), 1, 0, false;
     notifications::follow,  Some(Feature::Notifications), 2, 0, true;
+    task_claims::start_task, Some(Feature::TaskClaims), 2, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.

@@ -20,6 +20,7 @@ use polyfs_schema::pool::{Policy, PolicyError};
 use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
+use polyfs_schema::task::{TaskReply, TaskRequest};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::SpaceStatus;
@@ -126,6 +127,14 @@ impl Admin {
         let (name, value) = (name.into(), value.to_string());
         let answer = self.order(Order::Set { name, value }).await;
         assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+    }
+
+    pub(super) async fn task_request(&self, request: TaskRequest) -> TaskReply {
+        self.retry("task request", request, |access, request| async move {
+            let reply = polyfs_access::tasks::request(&access, request).await;
+            reply.filter(|it| *it != TaskReply::Unsupported).ok_or(())
+        })
+        .await
     }
 
     pub(super) async fn volumes(&self) -> Vec<VolumeInfo> {

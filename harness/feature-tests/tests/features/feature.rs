@@ -47,6 +47,7 @@ pub(super) enum Feature {
     CopyOnlyNodes,
     Encryption,
     Notifications,
+    TaskClaims,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -92,6 +93,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::CopyOnlyNodes, 30),
     (Feature::Encryption, 35),
     (Feature::Notifications, 30),
+    (Feature::TaskClaims, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -254,6 +256,14 @@ pub(super) const MARKS: &Table = &[
         &[
             "lock waiters notified by the region",
             "lock waiters of one mount notified",
+        ],
+    ),
+    (
+        "task claims",
+        &[
+            "absent task replaced",
+            "present task replaced",
+            "task shares with a newcomer",
         ],
     ),
     (

@@ -43,6 +43,7 @@ mod scratch;
 mod scripted;
 mod session_ends;
 mod stale;
+mod task_claims;
 mod unequal_disks;
 mod unwritten;
 mod walk;

@@ -93,6 +93,7 @@ impl Master {
             | MasterRequest::Status
             | MasterRequest::TypedStatus
             | MasterRequest::MountHealth(_)
+            | MasterRequest::Task(_)
             | MasterRequest::Join(_)
             | MasterRequest::JoinCopyOnly(_)
             | MasterRequest::OpenWriter(_)

@@ -20,6 +20,7 @@ mod snapshot_cleanup;
 mod snapshot_schedules;
 mod snapshots;
 mod space;
+mod tasks;
 mod term_state;
 mod tokens;
 mod volume_view;
@@ -222,6 +223,9 @@ impl<R: Runtime> Master<R> {
                 let reply = mount_health::respond(&self.leader, token, &mount.address, request);
                 reply.await.map(MasterReply::MountHealth)
             }
+            MasterRequest::Task(request) => tasks::respond(&self.leader, &request)
+                .await
+                .map(MasterReply::Task),
             MasterRequest::Join(joiner) => self.join(join_entry(joiner)).await,
             MasterRequest::JoinCopyOnly(_)
                 if self.leader.state()?.level < Level::COPY_ONLY_NODES =>
