@@ -25,7 +25,6 @@ volumes:
   # The mirror's state moves to another host with it.
   state:
     driver: polyfs
-    driver_opts: {exclusive: "true", metadata: deferred}
 
 networks:
   host: {external: true, name: host}

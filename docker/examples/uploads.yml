@@ -27,7 +27,7 @@ volumes:
   uploads:
     driver: polyfs
     # 101 is the image's nginx user. `snapshot-dir: root` keeps it out of .snapshots, which its path rules do not cover.
-    driver_opts: {size: 10GB, uid: "101", gid: "101", metadata: deferred, snapshot-dir: root}
+    driver_opts: {size: 10GB, uid: "101", gid: "101", snapshot-dir: root}
 
 configs:
   site: {file: ./uploads.conf}

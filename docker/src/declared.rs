@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
+use polyfs_schema::task::Service;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
@@ -68,6 +69,8 @@ pub struct Survey {
     pub declared: Vec<Declared>,
     /// From a manager: one service for each volume pattern that the swarm's services name.
     pub services: Option<BTreeMap<String, String>>,
+    /// From a manager: the swarm's ID, and its services that have such volumes.
+    pub swarm: Option<(String, Vec<Service>)>,
 }
 
 impl Survey {
@@ -76,6 +79,7 @@ impl Survey {
             reporter,
             declared,
             services: None,
+            swarm: None,
         }
     }
 

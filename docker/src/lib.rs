@@ -15,6 +15,7 @@ mod log_file;
 pub mod plugin;
 pub mod rotation;
 mod stranded;
+mod tasks;
 mod uninstall;
 mod unshadow;
 

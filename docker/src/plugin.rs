@@ -5,13 +5,16 @@
 mod admission;
 mod api;
 mod catalog;
+mod claims;
 mod compose;
 mod containers;
 mod creations;
 mod fill_gate;
 mod leaked_masks;
 mod options;
+mod postgres;
 mod root_options;
+mod writers;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +33,7 @@ use crate::host_dir::{Entry, HostDir};
 use crate::log_file;
 use admission::Admission;
 use catalog::Catalog;
+use claims::Claims;
 use fill_gate::FillGate;
 
 /// Where the plugin sees the host directory.
@@ -82,6 +86,7 @@ async fn serve(dir: HostDir) -> Result<()> {
         catalog: catalog.clone(),
         mounts: mounts.clone(),
         fills: fills.clone(),
+        claims: Claims::start(dir.clone(), catalog.clone(), mounts.clone()),
     };
     let router = api::router(admission);
     tokio::spawn(axum::serve(api_socket, router).into_future());

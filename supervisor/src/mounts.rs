@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
+use polyfs_schema::task::{MOUNT_ID_VARIABLE, MountId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout_at};
@@ -87,6 +88,7 @@ pub struct ActiveMount {
 }
 
 struct Mount {
+    id: MountId,
     keeper: Process,
     directory: MountPoint,
     device: String,
@@ -226,6 +228,11 @@ impl Mounts {
 
     pub fn path(&self, source: &Source) -> Option<PathBuf> {
         Some(self.table.lock().get(source)?.directory.path.clone())
+    }
+
+    /// The name under which the master keeps the claims of the mount's containers.
+    pub fn id(&self, source: &Source) -> Option<MountId> {
+        Some(self.table.lock().get(source)?.id)
     }
 
     /// Whether the volume is mounted at `path`, and no container has it.
@@ -485,10 +492,16 @@ impl Mounts {
         command.args(source.is_read_only.then_some("--read-only"));
         // The directory is new for each mount, so as a label it would start new series.
         command.env("POLYFS_MOUNT_LABEL", self.config.label);
+        let id = u128::from_str_radix(&crate::unique_id()?.replace('-', ""), 16)?;
+        let id = MountId(u64::try_from(id % u128::from(u64::MAX))?);
+        if self.is_for_engine {
+            command.env(MOUNT_ID_VARIABLE, id.0.to_string());
+        }
         command.args(&settings.mount_flags).arg(&directory.path);
         let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
         keeper.printed(1).await?;
         Ok(Mount {
+            id,
             keeper,
             device: mount_table::device_at(&directory.path).context("the mount has disappeared")?,
             directory,
@@ -516,15 +529,21 @@ impl Mounts {
         }
     }
 
+    /// Waits until the writes to the volume's mount, if it has one, are durable.
+    pub async fn save(&self, source: &Source) -> Result<()> {
+        let Some(path) = self.path(source) else {
+            return Ok(());
+        };
+        let path = path.to_string_lossy();
+        command::checked(command::output(&self.dir, &["sync", &path], SYNC_TIMEOUT).await?)?;
+        Ok(())
+    }
+
     /// A mount that cannot save its writes keeps running, and saves them when the cluster is back.
     async fn save_and_stop(&self, source: &Source, is_unused: fn(&Mount) -> bool) {
-        let Some(path) = self.path(source) else {
-            return;
-        };
-        let (started, path) = (Instant::now(), path.to_string_lossy());
-        let output = command::output(&self.dir, &["sync", &path], SYNC_TIMEOUT).await;
-        match output.and_then(command::checked) {
-            Ok(_) => {
+        let started = Instant::now();
+        match self.save(source).await {
+            Ok(()) => {
                 self.stop_if(source, |mount| {
                     is_unused(mount) && mount.requested_at <= started
                 })

@@ -43,6 +43,12 @@ pub enum DockerCommand {
     /// Apply the edits among the declared volume options on standard input, and report the other differences.
     #[command(hide = true)]
     ApplyOptions,
+    /// Send a request about the claims of containers to the master, and print its response.
+    #[command(hide = true)]
+    TaskRequest {
+        /// The request, as JSON.
+        request: String,
+    },
 }
 
 #[derive(clap::Args, Debug)]

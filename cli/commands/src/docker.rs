@@ -63,7 +63,15 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
             })
         }
         DockerCommand::ApplyOptions => block_on(options::run(&local_host()?)),
+        DockerCommand::TaskRequest { request } => block_on(task_request(&request)),
     }
+}
+
+async fn task_request(json: &str) -> anyhow::Result<()> {
+    let request = serde_json::from_str(json).context("the request is invalid")?;
+    let reply = polyfs_access::tasks::request(&connect(&local_host()?).await?, request).await;
+    let reply = reply.context("cannot reach the master; run `polyfs status` for the cause")?;
+    output::print(&serde_json::to_string(&reply)?)
 }
 
 async fn connect(host: &LocalHost) -> anyhow::Result<ClusterAccess> {

@@ -1,7 +1,7 @@
 //! Restarts containers whose mount has died. They would otherwise stay "Up" and get ENOTCONN forever. The same goes for
 //! one that has a bare mount point.
 //!
-//! A container whose mount was fenced is stopped instead: its successor runs elsewhere.
+//! A container that was fenced is killed instead. [`super::retry`] starts it again unless its successor runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +69,10 @@ async fn restart_disconnected(docker: &Docker, dir: &HostDir, verdicts: &Verdict
     for &(id, remedy) in &remedies {
         match (runs.remove(id), remedy) {
             (Some(run), Remedy::Restart) => verdicts.set(id, run, Verdict::Start),
-            (Some(run), Remedy::KillFenced) => verdicts.set(id, run, Verdict::Superseded),
+            (Some(run), Remedy::KillFenced) => {
+                let verdict = run.verdict_if_fenced();
+                verdicts.set(id, run, verdict);
+            }
             _ => {}
         }
     }
@@ -82,7 +85,7 @@ enum Remedy {
     Restart,
     /// Swarm replaces a task that fails. Restarting it here as well would run it twice.
     KillTask,
-    /// A restart could take the volume back from the successor. No restart policy follows a kill.
+    /// A restart could put it beside its successor. No restart policy follows a kill.
     KillFenced,
 }
 
@@ -126,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fenced_container_is_stopped_and_never_restarted() {
+    fn a_fenced_container_is_killed_even_if_its_mount_has_died() {
         let tasks = BTreeSet::from(["task".to_owned()]);
         let json = r#"{"disconnected":["db","task","web"],"fenced":["db"]}"#;
         let response: Response = serde_json::from_str(json).unwrap();

@@ -1,6 +1,6 @@
 //! Starts the containers that PolyFS has left stopped. Docker applies no restart policy after a failed start.
 //!
-//! These are the containers that the agent restarts, and those with a restart policy whose start failed on a volume. The
+//! These are the containers that the agent restarts or has found fenced, and those with a restart policy whose start failed on a volume. The
 //! engine keeps that error until a start succeeds, so a container that was stopped while it ran does not have it.
 
 use std::collections::BTreeMap;
@@ -15,14 +15,18 @@ use bollard::models::{
 };
 use bollard::query_parameters::ListContainersOptions;
 use parking_lot::Mutex;
+use polyfs_schema::task::{Task, TaskReply, TaskRequest};
 use polyfs_supervisor::volumes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::control::{self, Request};
+use crate::declared::parse_time_ms;
 use crate::engine::{self, found};
 use crate::host_dir::{Entry, HostDir};
+use crate::tasks;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause doubles after each start that fails although the cluster responds.
@@ -49,6 +53,14 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// Only a restart policy shows that the container's command may run again.
+    pub(super) const fn verdict_if_fenced(&self) -> Verdict {
+        match self.has_policy {
+            true => Verdict::StartAlone,
+            false => Verdict::Superseded,
+        }
+    }
+
     pub(super) fn of(container: &ContainerInspectResponse) -> Self {
         let policy = || {
             container
@@ -69,6 +81,8 @@ impl Run {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Start,
+    /// It was fenced, so it starts only while no successor runs.
+    StartAlone,
     /// It may have a successor, whose volume a later start would take or share.
     Superseded,
 }
@@ -124,7 +138,7 @@ impl Verdicts {
         };
         let run = Run::of(container);
         if let Some((_, verdict)) = self.all.lock().get(id).filter(|(known, _)| *known == run) {
-            return *verdict == Verdict::Start;
+            return *verdict != Verdict::Superseded;
         }
         let is_due = run.has_policy && has_failed_on_volume(container);
         if is_due {
@@ -143,6 +157,12 @@ impl Verdicts {
 fn has_failed_on_volume(container: &ContainerInspectResponse) -> bool {
     let error = container.state.as_ref().and_then(|it| it.error.as_ref());
     error.is_some_and(|error| VOLUME_ERRORS.iter().any(|it| error.contains(it)))
+}
+
+fn succeeds(task: &Task, container: &Value) -> bool {
+    let is_alike =
+        container["Image"] == task.image_id || container["Config"]["Image"] == task.image;
+    is_alike && task.created_ms > parse_time_ms(&container["Created"])
 }
 
 fn is_candidate(container: &ContainerSummary) -> bool {
@@ -222,12 +242,12 @@ impl Starter {
     async fn start(&self, id: &str, volumes: &[String]) -> Result<()> {
         let (mut held_since, mut pause) = (None, PAUSE_MIN);
         while let Some(run) = self.due_run(id).await? {
-            if self.has_writer(volumes).await? {
+            if self.has_writer(volumes).await? || self.has_successor(id, &run, volumes).await? {
                 if held_since.get_or_insert_with(Instant::now).elapsed() > SUCCESSOR_TIME {
                     self.verdicts.set(id, run, Verdict::Superseded);
                     tracing::warn!(
                         container = id,
-                        "its exclusive volume has another writer; leaving the container stopped"
+                        "another container has taken over its volume; leaving the container stopped"
                     );
                 }
                 sleep(PAUSE_MIN).await;
@@ -256,6 +276,21 @@ impl Starter {
         let container = found(self.docker.inspect_container(id, None).await)?;
         let container = container.filter(|it| self.verdicts.must_start(id, it));
         Ok(container.as_ref().map(Run::of))
+    }
+
+    /// Whether the container was fenced, and a later one of its image runs on one of these volumes.
+    async fn has_successor(&self, id: &str, run: &Run, names: &[String]) -> Result<bool> {
+        if self.verdicts.all.lock().get(id) != Some(&(run.clone(), Verdict::StartAlone)) {
+            return Ok(false);
+        }
+        let own = serde_json::to_value(self.docker.inspect_container(id, None).await?)?;
+        for name in names {
+            let reply = tasks::request(&self.dir, &TaskRequest::List(name.clone())).await?;
+            if matches!(reply, TaskReply::Tasks(all) if all.iter().any(|it| succeeds(it, &own))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether one of these volumes is exclusive, and mounted.
@@ -301,6 +336,23 @@ mod tests {
             let found = verdicts.must_start("a", &stopped(policy, started_at, error));
             assert_eq!(found, wanted, "{policy} {started_at} {error}");
         }
+    }
+
+    #[test]
+    fn a_fenced_container_needs_a_policy_and_yields_to_a_later_one_of_its_image() {
+        let verdict = |policy| Run::of(&stopped(policy, "monday", "")).verdict_if_fenced();
+        assert_eq!(
+            ["always", "no"].map(verdict),
+            [Verdict::StartAlone, Verdict::Superseded]
+        );
+        let own = json!({"Image": "sha256:1", "Config": {"Image": "redis"}, "Created": "1970-01-01T00:00:02Z"});
+        let task = |(image, created_ms): (&str, u64)| Task {
+            image: image.into(),
+            created_ms,
+            ..Task::default()
+        };
+        let others = [("redis", 3000), ("redis", 1000), ("backup", 3000)].map(task);
+        assert_eq!(others.map(|it| succeeds(&it, &own)), [true, false, false]);
     }
 
     #[test]

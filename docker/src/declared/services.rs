@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use bollard::Docker;
 use bollard::models::SwarmInfo;
+use polyfs_schema::task::Service;
 use serde_json::Value;
 
 use super::{Declared, Source, Survey, mounted, parse_time_ms};
@@ -50,11 +51,18 @@ fn read(swarm: &str, services: &Value) -> Survey {
     let mut services = Vec::from_iter(services.as_array().into_iter().flatten());
     services.sort_by_key(|it| it["Spec"]["Name"].as_str());
     let (mut users, mut declared) = (BTreeMap::new(), BTreeMap::new());
+    let mut listed = Vec::new();
     for service in services {
         let spec = &service["Spec"];
         let name = spec["Name"].as_str().unwrap_or_default();
         let stack = spec["Labels"]["com.docker.stack.namespace"].as_str();
-        for (template, options) in mounted(&spec["TaskTemplate"]["ContainerSpec"]["Mounts"]) {
+        let mounts = &spec["TaskTemplate"]["ContainerSpec"]["Mounts"];
+        let starts_first = |key| spec[key]["Order"] == "start-first";
+        listed.extend(mounted(mounts).next().map(|_| Service {
+            id: service["ID"].as_str().unwrap_or_default().into(),
+            starts_first: starts_first("UpdateConfig") || starts_first("RollbackConfig"),
+        }));
+        for (template, options) in mounted(mounts) {
             let volume = template.replace(' ', "").replace("{{.Service.Name}}", name);
             users.entry(volume.clone()).or_insert_with(|| name.into());
             let Some(options) = options else { continue };
@@ -76,6 +84,7 @@ fn read(swarm: &str, services: &Value) -> Survey {
         reporter: Some(format!("swarm/{swarm}")),
         declared: declared.into_values().collect(),
         services: Some(users),
+        swarm: Some((swarm.into(), listed)),
     }
 }
 
@@ -100,9 +109,14 @@ mod tests {
     #[test]
     fn services_name_external_volumes_and_declare_only_ours() {
         let service = |name, source, driver, size| {
+            let order = if name == "b" {
+                "start-first"
+            } else {
+                "stop-first"
+            };
             let config = json!({"Name": driver, "Options": {"snapshot_limit": size}});
             let mount = json!({"Type": "volume", "Source": source, "VolumeOptions": {"DriverConfig": config}});
-            json!({"UpdatedAt": "1970-01-01T00:00:01.5Z", "Spec": {"Name": name, "TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}}})
+            json!({"UpdatedAt": "1970-01-01T00:00:01.5Z", "Spec": {"Name": name, "UpdateConfig": {"Order": order}, "TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}}})
         };
         let services = json!([
             service("b", "db", "polyfs:latest", "1G"),
@@ -111,6 +125,13 @@ mod tests {
             service("d", "nfs", "local", "4G"),
         ]);
         let survey = read("id", &services);
+        let listed = &survey.swarm.as_ref().unwrap().1;
+        assert!(
+            listed
+                .iter()
+                .map(|it| it.starts_first)
+                .eq([false, true, false])
+        );
         let [db] = &survey.declared[..] else {
             panic!("{survey:?}")
         };

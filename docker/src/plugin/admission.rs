@@ -10,6 +10,7 @@ use polyfs_supervisor::volumes::Failure;
 use tokio::time::{sleep, timeout_at};
 
 use super::catalog::Catalog;
+use super::claims::Claims;
 use super::creations::Creations;
 use super::fill_gate::{FillGate, Request};
 use super::{MOUNT_WAIT, containers};
@@ -24,6 +25,7 @@ pub(super) struct Admission {
     pub(super) catalog: Arc<Catalog>,
     pub(super) mounts: Arc<Mounts>,
     pub(super) fills: Arc<FillGate>,
+    pub(super) claims: Arc<Claims>,
 }
 
 impl Admission {
@@ -56,7 +58,10 @@ impl Admission {
             creations: Creations(containers::directory(&self.dir).ok()),
             deadline: end,
         };
-        let admitted = self.fills.on_mount(request, &path).await;
+        let admitted = match self.claims.on_mount(volume, end).await {
+            Ok(()) => self.fills.on_mount(request, &path).await,
+            refused => refused,
+        };
         if admitted.is_err() {
             // Docker sends no unmount request after a failure.
             self.mounts.forget(&source, id);
@@ -69,6 +74,7 @@ impl Admission {
         let has_path = self.mounts.visible_path(&source).is_some();
         self.fills.on_unmount(volume, id, has_path).await;
         self.mounts.release(&source, id).await;
+        self.claims.on_unmount(volume).await;
     }
 
     /// Retries for as long as the cluster is unavailable.

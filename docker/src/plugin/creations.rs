@@ -6,9 +6,9 @@ use std::fs;
 use std::path::PathBuf;
 
 /// The engine creates this directory at a container's first start, before it mounts the volumes.
-const STARTED: &str = "mounts";
+pub(super) const STARTED: &str = "mounts";
 /// Written during the creation or at its end, and again after each start, with the IDs of the mount requests.
-const CONFIG: &str = "config.v2.json";
+pub(super) const CONFIG: &str = "config.v2.json";
 
 /// The engine's directory of containers, if it is known.
 pub(super) struct Creations(pub(super) Option<PathBuf>);

@@ -1,6 +1,6 @@
 """Fails the host of the PostgreSQL example in three ways, under load: docker_failover.py.
 
-It begins with the released example, which relies on single-writer.sh, and replaces that.
+It begins with the example as it is, and then makes its volume exclusive.
 Clients keep their connections to the old instance, so any commit that it still
 acknowledges is noticed.
 """
@@ -33,26 +33,9 @@ from docker_swarm import (
 
 # Reported, not asserted: it depends on the load of the machine.
 TAKEOVER_TARGET_SECONDS = 15
-# The example as it was released, on a shared volume.
-RELEASED = """
+FOR_DATABASE = """
 version: "3.8"
-services:
-  postgres:
-    image: postgres:17
-    entrypoint: bash /single-writer.sh /var/lib/postgresql/data/lock docker-entrypoint.sh
-    command: postgres
-    configs: [single-writer.sh]
-    environment:
-      PGDATA: /var/lib/postgresql/data/pgdata
-      POSTGRES_PASSWORD_FILE: /run/secrets/postgres-password
-    secrets: [postgres-password]
-    stop_signal: SIGINT
-    stop_grace_period: 1m
-    volumes: ["data:/var/lib/postgresql/data"]
-    deploy: {replicas: 1, endpoint_mode: dnsrr, update_config: {order: stop-first}}
-volumes: {data: {driver: polyfs, driver_opts: {size: 20GB}}}
-configs: {single-writer.sh: {file: "$STACKS/examples/single-writer.sh"}}
-secrets: {postgres-password: {external: true}}
+volumes: {data: {driver: polyfs, driver_opts: {for: database}}}
 """
 Fault = Callable[[Host, list[Host]], AbstractContextManager[None]]
 
@@ -206,14 +189,14 @@ def migrate(hosts: list[Host]) -> Database:
         shown = json.loads(hosts[0].sh("polyfs volume show db_data --json"))
         return dict(shown["volume"])
 
-    Path("released.yml").write_text(RELEASED)
-    database = Database(hosts, "released.yml")
-    docker_swarm.partition(hosts, database, has_script=True)
+    database = Database(hosts)
+    docker_swarm.partition(hosts, database)
     assert not volume()["exclusive"]
-    hosts[0].sh(f'{DEPLOY} -c "$STACKS/examples/postgres.yml" -c publish.yml db')
+    Path("exclusive.yml").write_text(FOR_DATABASE)
+    files = '-c "$STACKS/examples/postgres.yml" -c publish.yml -c exclusive.yml'
+    hosts[0].sh(f"{DEPLOY} {files} db")
     until("the new file makes the old volume exclusive", lambda: volume()["exclusive"])
     database.find(hosts)
-    assert not database.host.poll("docker ps --no-trunc | grep single-writer")
     assert any("made the volume exclusive" in plugin_log(host) for host in hosts)
     hosts[0].sh("polyfs volume set db_data --metadata deferred")
     return database

@@ -143,12 +143,10 @@ def await_downloads(hosts: list[Host]) -> None:
 class Database:
     """The PostgreSQL example, and the number of commits that it has acknowledged."""
 
-    def __init__(
-        self, hosts: list[Host], stack: str = "$STACKS/examples/postgres.yml"
-    ) -> None:
+    def __init__(self, hosts: list[Host]) -> None:
         Path("publish.yml").write_text(PUBLISH)
         hosts[0].sh("echo test | docker secret create postgres-password -")
-        hosts[0].sh(f'{DEPLOY} -c "{stack}" -c publish.yml db')
+        hosts[0].sh(f'{DEPLOY} -c "$STACKS/examples/postgres.yml" -c publish.yml db')
         self.host, self.commits = hosts[0], 0
         self.find(hosts)
         sh(self.client("pgbench -i"))
@@ -200,14 +198,10 @@ def power_cut(hosts: list[Host], database: Database) -> None:
     await_health(hosts)
 
 
-def partition(hosts: list[Host], database: Database, has_script: bool = False) -> None:
-    """Without an exclusive volume, single-writer.sh must stop the old instance in time."""
+def partition(hosts: list[Host], database: Database) -> None:
     run, isolated = database.load(), database.host
     sh(f"ip link set {isolated.name} nomaster")
     database.find([host for host in hosts if host is not isolated])
-    if has_script:
-        assert "postgres:" not in isolated.sh("on_host busybox ps -o args")
-        passed("the partitioned instance has stopped itself")
     sh(f"ip link set {isolated.name} master switch")
     await_health(hosts)
     until("its mount stops", lambda: not isolated.processes("--volume=db_data"))

@@ -221,17 +221,17 @@ def fenced(host: Host) -> None:
     [worker] = host.processes("polyfs-worker", "--volume=db")
     os.kill(worker, signal.SIGSTOP)
     host.sh("""on_host mkdir /run/db; polyfs mount /run/db --volume db --wait 80s --daemon
-        on_host touch /run/db/successor; polyfs umount /run/db""")
+        on_host touch /run/db/successor""")
     os.kill(worker, signal.SIGCONT)
     until("an idle fenced container is stopped", lambda: not is_running(host, "old"))
     assert "mount was fenced; stopping" in agent_log(host)
     until("its mount ends", lambda: not is_mounted(host, "db"))
     assert not is_running(host, "old")
-    host.sh(
-        f"docker start old; docker exec old rm /data/successor; docker exec old {SAVE}"
-    )
+    host.sh("polyfs umount /run/db")
+    until("it starts once its successor has left", lambda: is_running(host, "old"))
+    host.sh(f"docker exec old rm /data/successor; docker exec old {SAVE}")
     host.sh("docker rm -f old")
-    passed("it can be started again, and sees its successor's files")
+    passed("it sees its successor's files")
 
 
 def new_master(host: Host) -> None:

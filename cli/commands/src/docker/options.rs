@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, bail};
+use polyfs_access::tasks;
 use polyfs_access::volume::{self, declarations};
 use polyfs_access::{hosts, status};
 use polyfs_cli_support::output;
@@ -20,6 +21,7 @@ use polyfs_schema::escape::escaped;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Reporter, UnappliedCause, UnappliedOption,
 };
+use polyfs_schema::task::{TaskReply, TaskRequest};
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use polyfs_supervisor::host_dir::Entry;
 use polyfs_supervisor::local_host::LocalHost;
@@ -44,6 +46,14 @@ pub(super) async fn run(host: &LocalHost) -> Result<()> {
         .declared
         .sort_by_key(|it| (Reverse(it.time_ms), it.is_undeployed));
     let access = &super::connect(host).await?;
+    if let Some((swarm, services)) = survey.swarm {
+        let reply = tasks::request(access, TaskRequest::Services(swarm, services)).await;
+        if reply.context("cannot reach the master")? == TaskReply::TooLarge {
+            output::print(
+                "the master cannot keep so many services, so it does not know their update orders",
+            )?;
+        }
+    }
     let reports = reports(access).await?;
     let mut report = HostReport {
         name: host.report().map(|it| it.1.name).unwrap_or_default(),
