@@ -261,7 +261,10 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     if test.id.starts_with("kubernetes-upgrade-") {
         released::binary(workspace, released::LATEST)?;
     }
-    if test.id.starts_with("takeover-") || test.id == database_volumes::ALL_OUTAGES.id {
+    if test.id.starts_with("takeover-")
+        || test.id == "swarm-defaults"
+        || test.id == database_volumes::ALL_OUTAGES.id
+    {
         install::databases()?;
     }
     if ["boot-units", "closed-packages", systemd::HOSTS.id].contains(&test.id) {

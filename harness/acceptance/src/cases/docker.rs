@@ -88,6 +88,15 @@ pub(super) const MANAGERS: TestCase = TestCase {
 };
 
 pub(super) fn script(context: &Context, file: &str, case: &str) -> Result<Measurement> {
+    script_within(context, file, case, LIMIT)
+}
+
+pub(super) fn script_within(
+    context: &Context,
+    file: &str,
+    case: &str,
+    limit: Duration,
+) -> Result<Measurement> {
     let work = context.directory("d")?;
     image::build(
         &context.root,
@@ -110,7 +119,7 @@ pub(super) fn script(context: &Context, file: &str, case: &str) -> Result<Measur
         polyfs_tooling::kubernetes::VARIABLE,
         polyfs_tooling::kubernetes::directory()?,
     );
-    let output = process::check(case, command.arg(case).current_dir(work), LIMIT)?;
+    let output = process::check(case, command.arg(case).current_dir(work), limit)?;
     let checks = output.lines().filter(|line| line.starts_with("ok "));
     let figures = output
         .lines()

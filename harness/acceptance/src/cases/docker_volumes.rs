@@ -1,7 +1,11 @@
 //! Acceptance tests of volume options, exclusive volumes and the example stacks on real Docker engines.
 
+use std::time::Duration;
+
 use super::TestCase;
-use super::docker::{FAULTS, SINGLE, SWARM, script};
+use super::docker::{FAULTS, SINGLE, SWARM, script, script_within};
+
+const DEFAULTS_LIMIT: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) const OPTIONS: TestCase = TestCase {
     id: "docker-options",
@@ -35,6 +39,14 @@ pub(super) const FAILOVER: TestCase = TestCase {
     id: "swarm-failover",
     title: "three engines: PostgreSQL on an exclusive volume loses no commit when its host is partitioned, frozen or powered off",
     run: |context| script(context, "docker_failover.py", "failover"),
+    ..SWARM
+};
+
+pub(super) const DEFAULTS: TestCase = TestCase {
+    id: "swarm-defaults",
+    title: "three engines: four databases on volumes without options lose no commit through partitions, pauses, outages and redeploys",
+    limit: DEFAULTS_LIMIT,
+    run: |context| script_within(context, "docker_defaults.py", "defaults", DEFAULTS_LIMIT),
     ..SWARM
 };
 

@@ -284,6 +284,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &docker_volumes::EXCLUSIVE,
     &docker_volumes::FILL_FAULTS,
     &docker_volumes::FAILOVER,
+    &docker_volumes::DEFAULTS,
     &docker_volumes::MIRRORS,
     &operate::HOSTS,
     &operate::ROTATION,
