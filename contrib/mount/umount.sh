@@ -1,6 +1,7 @@
 #!/bin/sh
-# Installed as /sbin/umount.fuse.polyfs, which umount(8) runs as `DIRECTORY [-flnrv] [-N NAMESPACE] [-t TYPE]`.
-# The kernel does not wait for a FUSE filesystem's buffered writes when it unmounts, so this saves them first.
+# Installed as /sbin/umount.fuse.polyfs and umount.fuseblk.polyfs, which umount(8) runs as
+# `DIRECTORY [-flnrv] [-N NAMESPACE] [-t TYPE]`.
+# umount(2) cannot fail for unsaved writes, and does not always wait for them, so this saves them first.
 directory=$1
 shift
 PATH=$(dirname "$(readlink -f "$0")")/../bin:$PATH
@@ -12,7 +13,7 @@ done
 # systemd does not retry at shutdown, and stops the network next. So the mount must end now, even if it is in use.
 if [ $save = yes ] && grep -q '\.mount$' /proc/self/cgroup && [ "$(systemctl is-system-running)" = stopping ]; then
     polyfs systemd-helper stop "$directory" || exit 32
-    findmnt --types fuse.polyfs --mountpoint "$directory" >/dev/null || exit 0
+    findmnt --types fuse.polyfs,fuseblk.polyfs --mountpoint "$directory" >/dev/null || exit 0
 fi
 if [ $save = yes ] && ! error=$(polyfs sync "$directory" 2>&1); then
     case $error in

@@ -21,7 +21,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::limits::NAME_BYTES_MAX;
 use polyfs_schema::vfs::{Call, CopySource, Reply, SeekWhat};
 
-use crate::calls::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
 use crate::context::Context;
 use crate::events::script;
 use crate::handlers::allocate::Allocation;
@@ -29,7 +28,7 @@ use crate::handlers::copy::RangeCopy;
 use crate::handlers::export::HandleLookup;
 use crate::handlers::writes::Write;
 use crate::handlers::{
-    attributes, directories, fill, lookup, names, opens, reads, replays, snapshots, xattrs,
+    attributes, directories, ioctls, lookup, names, opens, reads, replays, snapshots, xattrs,
 };
 use crate::notify::barrier::Barrier;
 use crate::process::caller::Caller;
@@ -62,7 +61,11 @@ impl Filesystem for Adapter {
     }
 
     fn destroy(&self) {
-        self.readers.end();
+        self.cx.mount_sync.unmount(|| self.readers.end());
+    }
+
+    fn syncfs(&self, request: &Request, _root: INodeNo, reply: ReplyEmpty) {
+        self.cx.mount_sync.syncfs(request, reply);
     }
 
     /// EAGAIN makes fuser repeat this until the request is answered. That covers an INTERRUPT that overtakes its request,
@@ -447,15 +450,7 @@ impl Filesystem for Adapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        if cmd == u32::from(IOCTL_SYNC) {
-            self.cx.mount_sync.ioctl(request, reply);
-        } else if cmd == u32::from(IOCTL_WRITE_BACK) {
-            self.cx.mount_sync.write_back(request, reply);
-        } else if ino == INodeNo::ROOT {
-            fill::ioctl(&self.cx, request.into(), handle(fh), cmd, reply);
-        } else {
-            reply.error(Errno::ENOTTY);
-        }
+        ioctls::ioctl(&self.cx, request, (ino, fh), cmd, reply);
     }
 
     fn flush(

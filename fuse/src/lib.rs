@@ -5,6 +5,7 @@
 //! | layer | responsibility |
 //! |---|---|
 //! | `worker`, `briefcase`, `session` | starting and ending a mount |
+//! | `sync_device` | the loop device that passes sync(2) on |
 //! | `adapter`, `readers` | receiving requests |
 //! | `handlers`, `context` | a request from its arrival to its reply |
 //! | `events` | inotify events for other mounts' changes |
@@ -30,6 +31,7 @@ mod protocol;
 mod readers;
 mod saved;
 mod session;
+mod sync_device;
 pub mod trace;
 pub mod worker;
 
@@ -41,3 +43,4 @@ pub use mount::mountpoint::{MountError, check, device, owner, unmount};
 pub use mount::table::polyfs_around;
 pub use mount::users::mounts_of;
 pub use session::{Mounted, Options};
+pub use sync_device::SyncDevice;

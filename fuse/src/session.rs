@@ -1,8 +1,8 @@
 //! Mounts an open client, and unmounts it.
 
-use std::io;
+use std::io::{self, PipeWriter};
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
@@ -12,15 +12,19 @@ use polyfs_schema::place::Ino;
 
 use crate::adapter::Adapter;
 use crate::calls::requests::Requests;
+use crate::calls::syncfs::MountSync;
 use crate::context::Context;
 use crate::events::Events;
 use crate::mount::abort_on_exit::AbortOnExit;
+use crate::mount::block::{self, Undo};
 use crate::mount::flags::MountFlags;
 use crate::mount::mountpoint::{self, MountError};
+use crate::mount::table::is_block_device;
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
 use crate::protocol::capabilities::READER_THREADS;
 use crate::readers::Readers;
+use crate::sync_device::SyncDevice;
 use crate::trace::TraceServer;
 
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
@@ -45,6 +49,9 @@ pub struct Mounted {
     client: ClientHandle,
     requests: Arc<Requests>,
     events: Arc<Events>,
+    mount_sync: MountSync,
+    /// Under a keeper, the keeper has it.
+    sync_device: Option<SyncDevice>,
 }
 
 impl Mounted {
@@ -65,7 +72,13 @@ impl Mounted {
             read_only: options.read_only,
             ..MountFlags::default()
         };
-        let (session, readers) = mount(&cx, &path, &flags)?;
+        let mount_sync = cx.mount_sync.clone();
+        let on_sync = move |response| mount_sync.for_device(response);
+        let device = (!flags.read_only)
+            .then(|| SyncDevice::open(on_sync))
+            .flatten();
+        let (session, readers, undo) =
+            mount(&cx, &path, &flags, device.as_ref().map(|it| it.as_fd()))?;
         let descriptor = session.as_fd().as_raw_fd();
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
@@ -77,6 +90,8 @@ impl Mounted {
         );
         let mut mounted = Self::attached(&cx, readers, &path, mountpoint::mounted_device(&path));
         mounted.take_charge();
+        std::mem::forget(undo);
+        mounted.sync_device = device.and_then(|it| it.activate(mounted.device()));
         mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
         let notifier = Notifier::new(session.notifier(), descriptor, None).map_err(failed)?;
         connect(&cx, &mounted, &notifier).map_err(failed)?;
@@ -92,6 +107,8 @@ impl Mounted {
         path: &Path,
         device: Option<String>,
     ) -> Self {
+        cx.mount_sync
+            .set_delays_unmount(device.as_deref().is_some_and(is_block_device));
         Self {
             readers,
             path: path.to_owned(),
@@ -101,6 +118,8 @@ impl Mounted {
             client: cx.client.clone(),
             requests: Arc::clone(&cx.requests),
             events: Arc::clone(&cx.events),
+            mount_sync: cx.mount_sync.clone(),
+            sync_device: None,
         }
     }
 
@@ -118,6 +137,18 @@ impl Mounted {
     #[must_use]
     pub fn client(&self) -> &ClientHandle {
         &self.client
+    }
+
+    /// Serves a request of the keeper's [`SyncDevice`].
+    pub fn sync_for(&self, response: PipeWriter) {
+        self.mount_sync.for_device(response);
+    }
+
+    /// From now on no unmount waits, because this process is the one that unmounts.
+    fn begin_shutdown(&mut self) {
+        self.events.stop();
+        self.mount_sync.set_delays_unmount(false);
+        self.sync_device = None;
     }
 
     /// Serves `polyfs trace` on the connections that the caller accepts.
@@ -149,8 +180,8 @@ impl Mounted {
     ///
     /// # Errors
     /// When the kernel does not let go.
-    pub fn unmount(self) -> Result<(), MountError> {
-        self.events.stop();
+    pub fn unmount(mut self) -> Result<(), MountError> {
+        self.begin_shutdown();
         let detached = !self.is_there()
             || matches!(
                 mountpoint::release(&self.path, false),
@@ -182,7 +213,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        self.events.stop();
+        self.begin_shutdown();
         if self.is_there()
             && let Err(error) = mountpoint::release(&self.path, true)
         {
@@ -206,8 +237,34 @@ pub(crate) fn connect(cx: &Context, mounted: &Mounted, notifier: &Notifier) -> i
     Ok(())
 }
 
-/// Mounts for all users of this machine, or for this one alone where only root may do the first.
+/// Dropping it unmounts.
+type NewMount = (Session<Adapter>, Arc<Readers>, Option<Undo>);
+
+/// Mounts on a [`SyncDevice`] if the kernel allows that, and else without one.
 pub(crate) fn mount(
+    cx: &Arc<Context>,
+    path: &Path,
+    options: &MountFlags,
+    device: Option<BorrowedFd<'_>>,
+) -> Result<NewMount, MountError> {
+    match device.map(|device| block::mount(device, path, options)) {
+        Some(Ok((connection, undo))) => {
+            let (adapter, config) = (Adapter::new(cx), config(options, SessionACL::All));
+            let readers = Arc::clone(&adapter.readers);
+            let session = Session::from_fd(adapter, connection, SessionACL::All, config)
+                .map_err(|error| MountError::failed(path, error))?;
+            return Ok((session, readers, Some(undo)));
+        }
+        Some(Err(error)) => {
+            tracing::info!(%error, "cannot mount on a loop device; sync(2) and syncfs(2) will not wait for this mount");
+        }
+        None => {}
+    }
+    mount_plain(cx, path, options).map(|(session, readers)| (session, readers, None))
+}
+
+/// Mounts for all users of this machine, or for this one alone where only root may do the first.
+fn mount_plain(
     cx: &Arc<Context>,
     path: &Path,
     options: &MountFlags,
@@ -262,7 +319,12 @@ pub(crate) fn raise_read_ahead(path: &Path) {
     let Some(device) = mountpoint::mounted_device(path) else {
         return;
     };
-    let setting = format!("/sys/class/bdi/{device}/read_ahead_kb");
+    let suffix = if is_block_device(&device) {
+        "-fuseblk"
+    } else {
+        ""
+    };
+    let setting = format!("/sys/class/bdi/{device}{suffix}/read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB.to_string()) {
         tracing::info!(setting, %error, "cannot set the kernel's read-ahead");
     }

@@ -111,8 +111,11 @@ fn mounts_of(pid: i32) -> Option<Vec<MountInfo>> {
 }
 
 fn is_polyfs(mount: &MountInfo) -> bool {
-    mount.fs_type == "fuse.polyfs"
-        || mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("polyfs")
+    match &*mount.fs_type {
+        "fuse.polyfs" | "fuseblk.polyfs" => true,
+        "fuse" | "fuseblk" => mount.mount_source.as_deref() == Some("polyfs"),
+        _ => false,
+    }
 }
 
 pub(crate) fn devices_of(pid: i32) -> BTreeSet<String> {

@@ -26,15 +26,14 @@ const ERROR_CHARS_MAX: usize = PACKET_BYTES_MAX / 8;
 /// From the keeper. A worker's first command is `Mount`, `Recover`, `Upgrade`, `ReportLoss` or `Rescue`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
+    /// May carry the keeper's loop device.
     Mount,
     /// Prepare to follow a worker that has crashed. Carries the connection's descriptors.
     Recover(Inheritance),
     /// Prepare to follow a running worker. Carries the connection's descriptors.
     Upgrade(Inheritance),
     /// `attempt` tells the response from a late one to an earlier command.
-    Suspend {
-        attempt: u64,
-    },
+    Suspend { attempt: u64 },
     /// Carries the descriptors of [`Report::Suspended`].
     Adopt,
     /// To a new worker: the previous one is dead. To a suspended one: the upgrade was cancelled.
@@ -45,6 +44,8 @@ pub(crate) enum Command {
     ReportLoss(Inheritance),
     /// Commit the last worker's deferred changes, and exit. Carries the connection's descriptors.
     Rescue(Inheritance),
+    /// The kernel is writing back the loop device. Carries a pipe for the response.
+    Sync,
 }
 
 /// From a worker.
@@ -118,6 +119,10 @@ impl Failure {
 pub(crate) struct Attached(Vec<OwnedFd>);
 
 impl Attached {
+    pub(crate) fn single(mut self) -> Option<OwnedFd> {
+        self.0.pop()
+    }
+
     pub(crate) fn pair(self) -> anyhow::Result<[OwnedFd; 2]> {
         self.0
             .try_into()

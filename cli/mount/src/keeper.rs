@@ -4,14 +4,18 @@
 //! contacts the cluster.
 
 use std::future::pending;
+use std::io::PipeWriter;
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_fuse::SyncDevice;
 use polyfs_fuse::worker::Connection;
 use polyfs_schema::escape::escaped;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep};
 
 use crate::channel::{Command, Failure, Inheritance, Report};
@@ -43,12 +47,21 @@ pub(crate) fn run(options: &MountConfig) -> anyhow::Result<()> {
 async fn keep(options: &MountConfig) -> anyhow::Result<()> {
     let (mut end, upgrade_signal) = (signals::listen()?, signal(SignalKind::user_defined2())?);
     let launcher = Launcher::new(options.worker_environment.clone())?;
+    let (sender, syncs) = unbounded_channel();
+    let on_sync = move |response| drop(sender.send(response));
+    // Before the first worker starts, which inherits a descriptor from it.
+    let sync_device = (!options.read_only)
+        .then(|| SyncDevice::open(on_sync))
+        .flatten();
     let mut worker = launcher.start(Binary::Current, None)?;
     if background::is_child() {
         // The worker has inherited the caller's group, and follows once it has mounted.
         background::lead_group()?;
     }
-    worker.send(&Command::Mount, &[]);
+    worker.send(
+        &Command::Mount,
+        sync_device.as_ref().map(SyncDevice::as_fd).as_slice(),
+    );
     let mut is_stopping = false;
     let (inheritance, attached) = loop {
         tokio::select! {
@@ -75,7 +88,9 @@ async fn keep(options: &MountConfig) -> anyhow::Result<()> {
         launcher,
         connection,
         inheritance,
+        syncs,
         inputs: Inputs {
+            sync_device: sync_device.and_then(|it| it.activate(device.as_deref())),
             end,
             upgrade_signal,
             device,
@@ -114,6 +129,8 @@ struct Inputs {
     device: Option<String>,
     shutdown: Option<ShutdownSocket>,
     reloads: Option<reload::Listener>,
+    /// `None` once the mount is shutting down.
+    sync_device: Option<SyncDevice>,
 }
 
 impl Inputs {
@@ -164,7 +181,7 @@ impl Inputs {
 
     /// Tells `polyfs umount` that only write-back is left.
     async fn announce_saving(&mut self, unmounted: bool) {
-        (self.device, self.reloads) = (None, None);
+        (self.device, self.reloads, self.sync_device) = (None, None, None);
         if let Some(shutdown) = &mut self.shutdown {
             if unmounted {
                 shutdown.close();
@@ -179,6 +196,8 @@ struct Keeper {
     connection: Connection,
     inheritance: Inheritance,
     inputs: Inputs,
+    /// The requests of the loop device. They wait here while no worker serves.
+    syncs: UnboundedReceiver<PipeWriter>,
     /// How long calls wait for a worker.
     call_timeout: Option<Duration>,
     is_stopping: bool,
@@ -219,6 +238,10 @@ impl Keeper {
                     continue;
                 }
                 report = worker.receive() => report.map(|(report, _)| report),
+                Some(response) = self.syncs.recv() => {
+                    worker.send(&Command::Sync, &[response.as_fd()]);
+                    continue;
+                }
             };
             match report {
                 Some(Report::Saving { unmounted }) => {
@@ -323,6 +346,9 @@ impl Keeper {
                 }
                 if self.connection.has_ended() {
                     return None;
+                }
+                if let Err(error) = self.connection.release_host(crashed.elapsed()) {
+                    tracing::warn!(%error, "cannot end the syncs that wait for a worker");
                 }
                 if self
                     .call_timeout

@@ -1,9 +1,9 @@
 //! Lets `polyfs umount` wait for a mount's write-back.
 //!
-//! The kernel unmounts a FUSE filesystem without waiting for its process. So that process listens at an abstract socket
-//! named after the mount's device. It sends one byte when the final write-back starts, and closes the connection when that
-//! has finished, after an error message if it failed. If there is no listener, `polyfs umount` does not wait: the process
-//! has exited, or is in another network namespace.
+//! umount(2) waits for a mount's process briefly or not at all, and reports no loss. So that process listens at an abstract
+//! socket named after the mount's device. It sends one byte when the final write-back starts, and closes the connection when
+//! that has finished, after an error message if it failed. If there is no listener, `polyfs umount` does not wait: the
+//! process has exited, or is in another network namespace.
 
 use std::io::{ErrorKind, Read as _};
 use std::os::linux::net::SocketAddrExt as _;

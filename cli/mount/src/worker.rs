@@ -3,7 +3,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -108,7 +108,7 @@ impl Keeper {
 
 async fn work(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
     let worker = match keeper.command().await {
-        (Command::Mount, _) => return mount(options, keeper).await,
+        (Command::Mount, device) => return mount(options, keeper, device.single()).await,
         (Command::Recover(inheritance), attached) => {
             recover(options, inheritance, attached).await?
         }
@@ -142,7 +142,11 @@ fn leave_terminal() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn mount(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
+async fn mount(
+    options: &MountConfig,
+    keeper: &Keeper,
+    device: Option<OwnedFd>,
+) -> anyhow::Result<()> {
     let (access, client, volume_root, root) = tokio::select! {
         biased;
         () = keeper.stopped() => return Ok(()),
@@ -160,8 +164,16 @@ async fn mount(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
     flags.nodev = options.nodev;
     flags.noexec = options.noexec;
     flags.source.clone_from(&options.source);
-    let (mounted, handover, connection) =
-        unblock(move || Worker::mount(&client, root, &path, &flags)).await??;
+    let (mounted, handover, connection) = unblock(move || {
+        Worker::mount(
+            &client,
+            root,
+            &path,
+            &flags,
+            device.as_ref().map(OwnedFd::as_fd),
+        )
+    })
+    .await??;
     if background::is_child() {
         background::join_parent_group()?;
     }
@@ -313,8 +325,11 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
     let unmounted = loop {
         tokio::select! {
             biased;
-            (command, _) = keeper.command() => match command {
+            (command, attached) = keeper.command() => match command {
                 Command::Stop => break false,
+                Command::Sync => if let Some(pipe) = attached.single() {
+                    mounted.sync_for(pipe.into());
+                },
                 Command::Suspend { attempt } => suspend(&handover, keeper, attempt).await,
                 _ => {}
             },

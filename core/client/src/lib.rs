@@ -510,6 +510,11 @@ impl Client {
         requests::troubles::list(&self.parts.request_context())
     }
 
+    /// For how long write-back has been stuck. Zero if none is under way.
+    pub fn write_back_stall(&mut self) -> Duration {
+        requests::troubles::write_back_stall(&self.parts.request_context())
+    }
+
     /// The name of the mounted volume.
     #[must_use]
     pub fn volume(&self) -> &str {

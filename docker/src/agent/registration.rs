@@ -93,6 +93,8 @@ fn configuration(source: &Path) -> Value {
         "propagatedMount": MOUNT_ROOT,
         "linux": {
             "capabilities": ["CAP_SYS_ADMIN", "CAP_SYS_PTRACE"],
+            // Each mount takes a loop device, and a plugin cannot be given devices by major number.
+            "allowAllDevices": true,
             "devices": [{"path": "/dev/fuse", "settable": []}],
         },
         "mounts": [

@@ -1,17 +1,18 @@
-//! Syncing a whole mount. The kernel does not forward syncfs(2) to FUSE, so `polyfs sync` sends an ioctl instead.
+//! Syncing a whole mount, for sync(2), syncfs(2), umount(2) and `polyfs sync` (docs/design/sync.md).
 //!
-//! Owns both ends of the ioctls, and the detection of `sync -f`.
+//! The kernel does not pass these calls to every mount, so `polyfs sync` sends an ioctl, and `sync -f` is detected at its open.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, PipeWriter, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
-use fuser::{ReplyIoctl, Request};
+use fuser::{ReplyEmpty, ReplyIoctl, Request};
 use parking_lot::Mutex;
 use polyfs_client::port::WRITE_BACK;
 use polyfs_driver::ClientHandle;
@@ -21,6 +22,9 @@ use thiserror::Error;
 
 use crate::calls::requests::Requests;
 use crate::mount::table::polyfs_around;
+use crate::process::caller::Caller;
+use crate::process::signals;
+use crate::protocol::capabilities::sync_method_is;
 use crate::protocol::errno::errno;
 use crate::trace::call::Operation;
 use crate::trace::cause::Cause;
@@ -29,6 +33,10 @@ use crate::trace::cause::Cause;
 pub(crate) const IOCTL_SYNC: u16 = 0xD701;
 /// `_IO(0xD7, 2)`. Waits like [`IOCTL_SYNC`], but reports no loss.
 pub(crate) const IOCTL_WRITE_BACK: u16 = 0xD702;
+/// sync(2) and umount(2) hold up the whole host, so they wait no longer than this.
+pub(crate) const HOST_SYNC_LIMIT: Duration = Duration::from_secs(30);
+/// Even a mount that has long been stuck gets this time, in case its outage has just ended.
+const HOST_SYNC_MIN: Duration = Duration::from_secs(2);
 /// Bounds [`FailedOpens`], since an open is not always retried.
 const FAILED_OPENS_MAX: usize = 256;
 
@@ -122,12 +130,25 @@ impl FailedOpens {
     }
 }
 
+pub(crate) fn log_give_up() {
+    tracing::error!(
+        "a sync of this host gave up after {HOST_SYNC_LIMIT:?}; writes are still buffered, and are lost if the host stops. Run `polyfs status` for the cause"
+    );
+}
+
 /// The mount's side.
+#[derive(Clone)]
 pub(crate) struct MountSync {
     client: ClientHandle,
     requests: Arc<Requests>,
     /// The client's count of losses when the last ioctl returned.
     pub(crate) reported: Arc<AtomicU64>,
+    /// The same for syncfs(2), which leaves a loss for the ioctl to report too.
+    reported_to_syncfs: Arc<AtomicU64>,
+    /// The calls of sync(2) that have given up, and whose write-back goes on.
+    overdue: Arc<AtomicUsize>,
+    /// Whether umount(2) waits for the reply to DESTROY, and is called by another process.
+    delays_unmount: Arc<AtomicBool>,
     failed_opens: Arc<Mutex<FailedOpens>>,
 }
 
@@ -137,7 +158,109 @@ impl MountSync {
             client,
             requests,
             reported: Arc::default(),
+            reported_to_syncfs: Arc::default(),
+            overdue: Arc::default(),
+            delays_unmount: Arc::default(),
             failed_opens: Arc::default(),
+        }
+    }
+
+    /// SYNCFS. syncfs(2) waits like fsync(2). Any other caller may be sync(2), which ignores errors, and so consumes none.
+    pub(crate) fn syncfs(&self, request: &Request, reply: ReplyEmpty) {
+        if sync_method_is("page") {
+            return reply.error(fuser::Errno::ENOSYS);
+        }
+        let (this, before) = (self.clone(), self.reported_losses());
+        let is_syncfs = signals::waits_in(request.pid(), &[libc::SYS_syncfs]);
+        let losses = self.client.write_losses();
+        let done = move |outcome: Outcome| {
+            let has_loss = match is_syncfs {
+                true => this.report_losses() > before,
+                false => this.client.write_losses() > losses,
+            };
+            match outcome {
+                Ok(_) if has_loss => reply.error(fuser::Errno::EIO),
+                Ok(_) => reply.ok(),
+                Err(error) => reply.error(errno(error)),
+            }
+        };
+        match is_syncfs {
+            true => self.requests.call(request.into(), WRITE_BACK, done),
+            false => self.write_back_for_host(request.into(), done),
+        }
+    }
+
+    fn reported_losses(&self) -> u64 {
+        let reported = self.reported.load(Ordering::Relaxed);
+        reported.max(self.reported_to_syncfs.load(Ordering::Relaxed))
+    }
+
+    /// Returns the count of losses, which syncfs(2) then does not report again.
+    fn report_losses(&self) -> u64 {
+        let losses = self.client.write_losses();
+        self.reported_to_syncfs.fetch_max(losses, Ordering::Relaxed);
+        losses
+    }
+
+    /// A host syncs and unmounts one filesystem after another. In an outage, their limits therefore run from its start.
+    fn host_limit(&self) -> Duration {
+        let left = HOST_SYNC_LIMIT.saturating_sub(self.client.write_back_stall());
+        left.max(HOST_SYNC_MIN)
+    }
+
+    /// Fails at [`Self::host_limit`], and at once while an earlier call is overdue. That call goes on, so status shows it as stuck.
+    fn write_back_for_host(&self, caller: Caller, done: impl FnOnce(Outcome) + Send + 'static) {
+        if self.overdue.load(Ordering::Relaxed) > 0 {
+            return done(Err(FsError::Io));
+        }
+        let waiter = Arc::new(Mutex::new(Some(done)));
+        let (overdue, late) = (Arc::clone(&self.overdue), Arc::downgrade(&waiter));
+        let give_up = move || {
+            let count = |_: &_| _ = overdue.fetch_add(1, Ordering::Relaxed);
+            if let Some(done) = late
+                .upgrade()
+                .and_then(|it| it.lock().take().inspect(count))
+            {
+                log_give_up();
+                done(Err(FsError::Io));
+            }
+        };
+        self.client.after(self.host_limit(), Box::new(give_up));
+        let overdue = Arc::clone(&self.overdue);
+        self.requests.call(caller, WRITE_BACK, move |outcome| {
+            let done = waiter.lock().take();
+            match done {
+                Some(done) => done(outcome),
+                None => _ = overdue.fetch_sub(1, Ordering::Relaxed),
+            }
+        });
+    }
+
+    /// A write of the loop device's page. Responds with one byte: whether all is saved.
+    pub(crate) fn for_device(&self, mut response: PipeWriter) {
+        let (this, before) = (self.clone(), self.reported_losses());
+        let done = move |outcome: Outcome| {
+            let is_saved = this.report_losses() == before && outcome.is_ok();
+            let _ = response.write_all(&[is_saved.into()]);
+        };
+        self.client.call(WRITE_BACK, Box::new(done));
+    }
+
+    pub(crate) fn set_delays_unmount(&self, delays: bool) {
+        self.delays_unmount.store(delays, Ordering::Relaxed);
+    }
+
+    /// DESTROY. Starts the mount's shutdown with `end`, and blocks while the writes are saved.
+    pub(crate) fn unmount(&self, end: impl FnOnce()) {
+        if !self.delays_unmount.load(Ordering::Relaxed) {
+            return end();
+        }
+        let ((sender, saved), limit) = (mpsc::channel::<()>(), self.host_limit());
+        self.client
+            .call(WRITE_BACK, Box::new(move |_| drop(sender)));
+        end();
+        if saved.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
+            log_give_up();
         }
     }
 
@@ -181,7 +304,7 @@ impl MountSync {
             return done(Err(error));
         }
         let (client, requests) = (self.client.clone(), Arc::clone(&self.requests));
-        let (caller, before) = (request.into(), client.write_losses());
+        let (caller, before, this) = (request.into(), client.write_losses(), self.clone());
         self.requests
             .call(caller, Call::SYNC_MOUNT, move |outcome| {
                 let error = match outcome {
@@ -192,13 +315,14 @@ impl MountSync {
                     Ok(_) => return requests.call(caller, call, done),
                     Err(error) => error,
                 };
+                this.report_losses();
                 failed_opens.lock().record(tid, error);
                 done(Err(error));
             });
     }
 }
 
-/// Whether an open comes from `sync -f`. That open is the only request of the command that the mount can delay.
+/// Whether an open comes from `sync -f`. Where the kernel does not pass syncfs(2) on, the mount can delay only that open.
 pub(crate) fn precedes_syncfs(tid: u32, open_flags: i32) -> bool {
     let read = |name| fs::read(format!("/proc/{tid}/{name}")).unwrap_or_default();
     open_flags & (libc::O_NONBLOCK | libc::O_DIRECTORY) == libc::O_NONBLOCK

@@ -6,6 +6,7 @@ pub(crate) mod copy;
 pub(crate) mod directories;
 pub(crate) mod export;
 pub(crate) mod fill;
+pub(crate) mod ioctls;
 pub(crate) mod lookup;
 pub(crate) mod names;
 pub(crate) mod opens;

@@ -7,7 +7,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, PipeWriter, Read as _, Write as _};
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
@@ -16,6 +16,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::SignalFd;
+
+use crate::mount::detached;
 
 /// The watcher's `argv[0]`. It lacks the word "polyfs", so that `pkill polyfs` spares it.
 const NAME: &str = "fuse-abort-on-exit";
@@ -63,7 +65,7 @@ impl AbortOnExit {
     /// Watches the mount with this `major:minor` number. The mount works without a watcher.
     pub(crate) fn start(device: &str) -> Option<Self> {
         AVAILABLE.get()?;
-        let watcher = open_abort_file(device.strip_prefix("0:")?).and_then(spawn);
+        let watcher = open_abort_file(connection_number(device)?).and_then(spawn);
         watcher.inspect_err(log_failure).ok()
     }
 }
@@ -72,42 +74,23 @@ fn log_failure(error: &io::Error) {
     tracing::info!(%error, "cannot start the exit watcher; a killed mount may need `umount -f`");
 }
 
-fn open_abort_file(connection: &str) -> io::Result<File> {
+/// The connection's name in fusectl: the device number in the kernel's own encoding.
+fn connection_number(device: &str) -> Option<u32> {
+    let (major, minor) = device.split_once(':')?;
+    Some(major.parse::<u32>().ok()? << 20 | minor.parse::<u32>().ok()?)
+}
+
+fn open_abort_file(connection: u32) -> io::Result<File> {
     let open = |root: &str| {
         File::options()
             .write(true)
             .open(format!("{root}/{connection}/abort"))
     };
     open("/sys/fs/fuse/connections").or_else(|_| {
-        let root = detached_fusectl()?;
+        // Some hosts do not mount fusectl.
+        let root = detached::mount(c"fusectl", &[])?;
         open(&format!("/proc/self/fd/{}", root.as_raw_fd()))
     })
-}
-
-/// For hosts that do not mount fusectl. It appears in no mount table.
-#[expect(unsafe_code, reason = "fsopen(2) has no safe wrapper in std or nix")]
-fn detached_fusectl() -> io::Result<OwnedFd> {
-    // FSOPEN_CLOEXEC, FSMOUNT_CLOEXEC and FSCONFIG_CMD_CREATE of linux/mount.h.
-    const CLOEXEC: libc::c_uint = 1;
-    const CREATE: libc::c_uint = 6;
-    let null = std::ptr::null::<u8>();
-    // SAFETY: the only non-null pointer is a C string literal, and both descriptors are new.
-    unsafe {
-        let fd = checked(libc::syscall(
-            libc::SYS_fsopen,
-            c"fusectl".as_ptr(),
-            CLOEXEC,
-        ))?;
-        let _context = OwnedFd::from_raw_fd(fd);
-        checked(libc::syscall(libc::SYS_fsconfig, fd, CREATE, null, null, 0))?;
-        let root = checked(libc::syscall(libc::SYS_fsmount, fd, CLOEXEC, 0))?;
-        Ok(OwnedFd::from_raw_fd(root))
-    }
-}
-
-fn checked(result: libc::c_long) -> io::Result<i32> {
-    let value = i32::try_from(result).ok().filter(|value| *value >= 0);
-    value.ok_or_else(io::Error::last_os_error)
 }
 
 #[expect(

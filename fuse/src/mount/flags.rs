@@ -1,6 +1,7 @@
 //! The options of a mount that the kernel enforces or displays.
 
 use fuser::MountOption;
+use nix::mount::MsFlags;
 
 /// The default source, and the subtype.
 const NAME: &str = "polyfs";
@@ -22,9 +23,31 @@ pub struct MountFlags {
 }
 
 impl MountFlags {
+    pub(crate) fn source(&self) -> &str {
+        self.source.as_deref().unwrap_or(NAME)
+    }
+
+    /// The type on a block device. As without one, only a mount with its own source has the subtype.
+    pub(crate) const fn block_type(&self) -> &'static str {
+        match self.source {
+            Some(_) => "fuseblk.polyfs",
+            None => "fuseblk",
+        }
+    }
+
+    /// The flags of root's mount(2).
+    pub(crate) fn to_bits(&self) -> MsFlags {
+        let mut bits = MsFlags::empty();
+        bits.set(MsFlags::MS_RDONLY, self.read_only);
+        bits.set(MsFlags::MS_NOSUID, self.nosuid);
+        bits.set(MsFlags::MS_NODEV, self.nodev);
+        bits.set(MsFlags::MS_NOEXEC, self.noexec);
+        bits
+    }
+
     pub(crate) fn to_options(&self, is_root: bool) -> Vec<MountOption> {
         let mut options = vec![
-            MountOption::FSName(self.source.as_deref().unwrap_or(NAME).into()),
+            MountOption::FSName(self.source().into()),
             MountOption::Subtype(NAME.into()),
             MountOption::DefaultPermissions,
             if is_root && !self.nodev {

@@ -13,11 +13,14 @@ use std::time::Duration;
 use thiserror::Error;
 
 use crate::mount::probe::{self, Answer};
-use crate::mount::table::{mount_at, mount_inside};
+use crate::mount::table::{is_block_device, mount_at, mount_inside};
 use crate::mount::users;
 
 /// What is mounted somewhere must answer within this.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How often an unmount that takes long checks whether the mount is detached.
+const DETACHED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a mount or unmount could not be done.
 #[derive(Debug, Error)]
@@ -363,13 +366,38 @@ pub(crate) fn release(path: &Path, lazy: bool) -> Result<(), MountError> {
     }
 }
 
+/// Detaches a `fuseblk` mount that has no server, whose DESTROY would otherwise wait.
+pub(crate) fn abort_and_detach(path: &Path) -> Result<(), MountError> {
+    let flags = libc::MNT_FORCE | libc::MNT_DETACH;
+    umount(&ours(path)?, flags).map_err(|error| MountError::failed(path, error))
+}
+
+/// The last unmount of `fuseblk` waits uninterruptibly for the mount's process, so a child makes the call. It holds no
+/// descriptor of the connection, and is left behind once the mount is detached.
 #[expect(unsafe_code, reason = "umount2(2) has no safe wrapper in std")]
 fn umount(path: &Path, flags: i32) -> io::Result<()> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
+    let name = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: the pointer is to a zero-terminated string that lives through the call.
-    match unsafe { libc::umount2(path.as_ptr(), flags) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+    let call = || unsafe { libc::umount2(name.as_ptr(), flags) };
+    let mount = mount_at(path).filter(|it| is_block_device(&it.device));
+    // SAFETY: it is one system call.
+    let child = mount
+        .as_ref()
+        .and_then(|_| unsafe { probe::in_child(call) }.ok());
+    let Some(child) = child else {
+        return Ok(nix::Error::result(call()).map(drop)?);
+    };
+    loop {
+        for _ in 0..DETACHED_CHECK_INTERVAL.as_millis() / probe::LOOK_EVERY.as_millis() {
+            match probe::ended(child)? {
+                Some(0) => return Ok(()),
+                Some(errno) => return Err(io::Error::from_raw_os_error(errno)),
+                None => std::thread::sleep(probe::LOOK_EVERY),
+            }
+        }
+        if mount_at(path).map(|it| it.id) != mount.as_ref().map(|it| it.id) {
+            return Ok(());
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Between two looks at the child.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// What somebody said who was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,23 +44,37 @@ pub(crate) fn is_of_the_dead(errno: i32) -> bool {
     matches!(errno, libc::ENOTCONN | libc::ECONNABORTED)
 }
 
-#[expect(unsafe_code, reason = "fork(2) has no safe wrapper in std")]
+#[expect(unsafe_code, reason = "statx(2) has no safe wrapper in std")]
 fn ask(path: &CString) -> io::Result<libc::pid_t> {
     let mut found = MaybeUninit::<libc::statx>::uninit();
-    // SAFETY: between fork and _exit the child only makes system calls, all of them async-signal-safe; `path` and `found`
-    // are the child's own copies and live until it ends.
+    let (flags, mask) = (libc::AT_STATX_FORCE_SYNC, libc::STATX_BASIC_STATS);
+    // SAFETY: it is one system call, and `path` and `found` are the child's own copies.
+    unsafe {
+        in_child(|| {
+            libc::statx(
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                flags,
+                mask,
+                found.as_mut_ptr(),
+            )
+        })
+    }
+}
+
+/// Starts a child that makes a system call. Pass it to [`ended`].
+///
+/// # Safety
+/// `call` must be async-signal-safe.
+#[expect(unsafe_code, reason = "fork(2) has no safe wrapper in std")]
+pub(crate) unsafe fn in_child(call: impl FnOnce() -> libc::c_int) -> io::Result<libc::pid_t> {
+    // SAFETY: between fork and _exit the child only makes async-signal-safe system calls.
     let pid = unsafe {
         match libc::fork() {
             0 => {
                 // Nothing of ours is kept open by a child that may stay: neither locks nor sockets nor pipes.
                 libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0);
-                let failed = libc::statx(
-                    libc::AT_FDCWD,
-                    path.as_ptr(),
-                    libc::AT_STATX_FORCE_SYNC,
-                    libc::STATX_BASIC_STATS,
-                    found.as_mut_ptr(),
-                ) != 0;
+                let failed = call() != 0;
                 // An exit code has eight bits, and errno(3) needs no more.
                 libc::_exit(if failed { *libc::__errno_location() } else { 0 })
             }
@@ -75,7 +89,7 @@ fn ask(path: &CString) -> io::Result<libc::pid_t> {
 
 /// What the child's call failed with once it has ended, 0 if it did not.
 #[expect(unsafe_code, reason = "waitpid(2) has no safe wrapper in std")]
-fn ended(child: libc::pid_t) -> io::Result<Option<i32>> {
+pub(crate) fn ended(child: libc::pid_t) -> io::Result<Option<i32>> {
     let mut status = 0;
     // SAFETY: the pointer is to an int that lives through the call; the child is ours and has not been waited for.
     match unsafe { libc::waitpid(child, &raw mut status, libc::WNOHANG) } {

@@ -44,8 +44,14 @@ impl Mount {
 
     /// Whether it is one of PolyFS.
     pub(crate) fn is_ours(&self) -> bool {
-        self.kind == "fuse.polyfs" || self.is_fuse() && self.source == SOURCE
+        matches!(&*self.kind, "fuse.polyfs" | "fuseblk.polyfs")
+            || self.is_fuse() && self.source == SOURCE
     }
+}
+
+/// Whether a filesystem with this `major:minor` number is on a block device.
+pub(crate) fn is_block_device(device: &str) -> bool {
+    !device.starts_with("0:")
 }
 
 /// What a process sees mounted, in the order in which it was; `process` is its directory in /proc.

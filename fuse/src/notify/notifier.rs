@@ -296,17 +296,24 @@ pub(crate) fn spawn_isolated<T: Send + 'static>(
     })
 }
 
+/// Gives this thread a descriptor table of its own, unless it has one.
+#[expect(unsafe_code, reason = "nix has unshare(2) only with another feature")]
+pub(crate) fn unshare_descriptors() -> io::Result<()> {
+    // SAFETY: it takes no pointer, and every descriptor stays valid.
+    Ok(nix::Error::result(unsafe { libc::unshare(libc::CLONE_FILES) }).map(drop)?)
+}
+
 #[expect(unsafe_code, reason = "descriptors are closed by number")]
 fn isolate(redirect: Option<Redirect>) {
-    // SAFETY: it takes no pointer, and every descriptor stays valid.
-    if unsafe { libc::unshare(libc::CLONE_FILES) } != 0 {
-        let error = io::Error::last_os_error();
+    if let Err(error) = unshare_descriptors() {
         return tracing::info!(%error, "cannot isolate a thread; the mount may hang if its worker crashes");
     }
     if let Some(Redirect { device, session }) = redirect {
         // SAFETY: it changes only this thread's table.
         unsafe { libc::dup2(device, session) };
     }
+    let namespace = redirect.and_then(|_| crate::mount::block::hold_namespace().ok());
+    let namespace = namespace.map(std::os::fd::IntoRawFd::into_raw_fd);
     // close_range(2) needs Linux 5.9.
     let entries = std::fs::read_dir("/proc/thread-self/fd")
         .into_iter()
@@ -316,7 +323,7 @@ fn isolate(redirect: Option<Redirect>) {
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
     for fd in open {
-        if redirect.is_none_or(|kept| kept.session != fd) {
+        if redirect.is_none_or(|kept| kept.session != fd) && namespace != Some(fd) {
             // SAFETY: this is a private copy, which no value on this thread owns.
             unsafe { libc::close(fd) };
         }

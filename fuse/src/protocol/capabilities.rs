@@ -9,6 +9,14 @@ pub(crate) const BACKGROUND_MAX: u16 = 64;
 /// Threads that read requests from the kernel.
 pub(crate) const READER_THREADS: usize = 2;
 
+/// The kernel passes sync(2) and syncfs(2) on without a block device (protocol 7.47). It offers this only to root.
+pub(crate) const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 43);
+
+/// Whether `POLYFS_MOUNT_SYNC` has this value. `none` uses no loop device, and `page` the method for kernels before 6.18.
+pub(crate) fn sync_method_is(name: &str) -> bool {
+    std::env::var_os("POLYFS_MOUNT_SYNC").is_some_and(|value| value == name)
+}
+
 /// What differs between kernels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Features {
@@ -54,6 +62,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
     // Needs Linux 6.12, and a mount that all users may use.
     let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
+    let _ = config.add_capabilities(HAS_SYNCFS);
     // What the kernel refuses it replaces by the nearest it accepts.
     if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
         let _ = config.set_max_write(nearest);

@@ -30,7 +30,9 @@ pub enum TraceError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The path is on another filesystem.
-    #[error("it is not on a PolyFS mount; `findmnt -t fuse,fuse.polyfs` lists the candidates")]
+    #[error(
+        "it is not on a PolyFS mount; `findmnt -t fuse,fuse.polyfs,fuseblk,fuseblk.polyfs` lists the candidates"
+    )]
     NotPolyfs,
     /// No process listens for the mount.
     #[error(

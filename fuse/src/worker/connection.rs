@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use polyfs_client::DEFERRED_QUEUE;
@@ -12,8 +13,11 @@ use polyfs_driver::{ClientHandle, CrashJournal as _, ImportError};
 use polyfs_schema::ids::SessionId;
 
 use super::wire;
+use crate::calls::syncfs::{HOST_SYNC_LIMIT, log_give_up};
 use crate::mount::abort_on_exit::AbortOnExit;
 use crate::mount::mountpoint::{self, MountError};
+use crate::mount::table::is_block_device;
+use crate::protocol::capabilities::HAS_SYNCFS;
 use crate::saved::journal::Journal;
 use crate::saved::open_files::OpenFiles;
 use crate::saved::record::MountInfo;
@@ -22,6 +26,10 @@ use crate::saved::record::MountInfo;
 const REQUEST_BYTES_MAX: usize = (16 << 20) + 4096;
 /// Bounds one call of [`Connection::fail_requests`].
 const FAILURES_MAX: usize = 1024;
+/// Bounds the requests that one call of [`Connection::release_host`] looks at.
+const INSPECTED_MAX: usize = 1 << 16;
+/// The kernel can queue requests again from this version of the protocol (Linux 6.9).
+const RESEND_MINOR: u32 = 40;
 
 /// A FUSE connection and its journal. While any process holds it, requests wait for a worker.
 #[derive(Debug)]
@@ -153,6 +161,50 @@ impl Connection {
         Ok(())
     }
 
+    /// Ends the syncs and the unmount that wait for a worker, since they hold up the whole host. Other requests stay queued.
+    /// No worker may be serving, and there has been none for `waited`.
+    ///
+    /// # Errors
+    /// If /dev/fuse cannot be opened.
+    pub fn release_host(&self, waited: Duration) -> io::Result<()> {
+        let protocol = self.info.protocol;
+        if !self.is_on_block_device() && protocol.capabilities & HAS_SYNCFS.bits() == 0 {
+            return Ok(());
+        }
+        let is_overdue = waited >= HOST_SYNC_LIMIT;
+        let is_detached = mountpoint::mounted_device(self.info.path()) != self.info.device;
+        if protocol.minor < RESEND_MINOR {
+            // Such a kernel sends no SYNCFS, and no DESTROY while the mount is attached.
+            return match is_overdue && is_detached {
+                true => self.fail_requests(),
+                false => Ok(()),
+            };
+        }
+        if !is_overdue && !is_detached {
+            return Ok(());
+        }
+        let mut queue = self.open_queue(libc::O_NONBLOCK)?;
+        let mut buffer = vec![0; REQUEST_BYTES_MAX];
+        for _ in 0..INSPECTED_MAX {
+            let Ok(len) = queue.read(&mut buffer) else {
+                break;
+            };
+            match wire::opcode(&buffer[..len]) {
+                Some(wire::SYNCFS) if is_overdue => log_give_up(),
+                Some(wire::DESTROY) => {}
+                _ => continue,
+            }
+            let _ = queue.write_all(&wire::failure(&buffer[..len]).unwrap_or_default());
+        }
+        // It fails only if the connection has ended.
+        let _ = queue.write(&wire::resend());
+        Ok(())
+    }
+
+    fn is_on_block_device(&self) -> bool {
+        self.info.device().is_some_and(is_block_device)
+    }
+
     /// Detaches the mount, unless something else is at its path by now.
     ///
     /// # Errors
@@ -162,7 +214,10 @@ impl Connection {
         if self.has_ended() || mountpoint::mounted_device(path) != self.info.device {
             return Ok(());
         }
-        mountpoint::release(path, true)
+        match self.is_on_block_device() {
+            true => mountpoint::abort_and_detach(path),
+            false => mountpoint::release(path, true),
+        }
     }
 
     /// A descriptor to read requests from. When it is closed, those without a reply fail with ECONNABORTED.

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, IntoRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{
+    AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _, IntoRawFd as _, OwnedFd, RawFd,
+};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,7 +50,8 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Mounts `root` at `path` and serves it. The connection is for the keeper.
+    /// Mounts `root` at `path` and serves it. The connection is for the keeper, and `device` is its
+    /// [`SyncDevice`](crate::SyncDevice).
     ///
     /// # Errors
     /// As [`Mounted::new`], and if the root directory cannot be read.
@@ -57,11 +60,12 @@ impl Worker {
         root: Ino,
         path: &Path,
         options: &MountFlags,
+        device: Option<BorrowedFd<'_>>,
     ) -> Result<(Mounted, Handover, Connection), MountError> {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let cx = Context::start(client, root).map_err(failed)?;
-        let (first, readers) = session::mount(&cx, &path, options)?;
+        let (first, readers, undo) = session::mount(&cx, &path, options, device)?;
         let connection = Connection {
             info: MountInfo {
                 path: path.as_os_str().as_encoded_bytes().to_vec(),
@@ -76,8 +80,8 @@ impl Worker {
         let events = Arc::clone(&cx.events);
         let worker = Self::attach(cx, connection, queue.into(), 0, None).map_err(failed)?;
         let serving = worker.start_reading().map_err(failed)?;
-        // Dropping it would unmount.
-        std::mem::forget(first);
+        // Dropping them would unmount.
+        std::mem::forget((first, undo));
         session::raise_read_ahead(&path);
         let root = path.clone();
         let probe = spawn_isolated(None, move || std::fs::metadata(root)).map_err(failed)?;

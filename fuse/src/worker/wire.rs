@@ -9,7 +9,10 @@ const STATFS: u32 = 17;
 const INIT: u32 = 26;
 const SETLKW: u32 = 33;
 const INTERRUPT: u32 = 36;
+pub(super) const DESTROY: u32 = 38;
 const BATCH_FORGET: u32 = 42;
+pub(super) const SYNCFS: u32 = 50;
+const NOTIFY_RESEND: u32 = 7;
 
 const MAJOR: u32 = 7;
 const ROOT: u64 = 1;
@@ -69,9 +72,18 @@ pub(super) fn lock_wait(wait: &LockWait) -> Vec<u8> {
     request(SETLKW, wait.request, wait.ino, wait.tid, &body)
 }
 
+/// Makes the kernel queue again every request that was read and has no reply.
+pub(super) fn resend() -> Vec<u8> {
+    words(&[REPLY_HEADER_BYTES, NOTIFY_RESEND, 0, 0])
+}
+
+pub(super) fn opcode(request: &[u8]) -> Option<u32> {
+    word_at(request, 4)
+}
+
 /// The reply EIO, if the request takes a reply.
 pub(super) fn failure(request: &[u8]) -> Option<Vec<u8>> {
-    if matches!(word_at(request, 4)?, FORGET | BATCH_FORGET | INTERRUPT) {
+    if matches!(opcode(request)?, FORGET | BATCH_FORGET | INTERRUPT) {
         return None;
     }
     let head = words(&[REPLY_HEADER_BYTES, (-libc::EIO).cast_unsigned()]);

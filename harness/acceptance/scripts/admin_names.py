@@ -112,7 +112,7 @@ def check_names() -> None:
 def main() -> None:
     assert os.getpid() == 1, "run this in namespaces of its own"
     # This namespace's copies of other tests' mounts would keep those busy.
-    script = """umount -alci -t fuse.polyfs,fuse || true; ip link set lo up
+    script = """umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up
         mount -t tmpfs none /etc; mkdir /etc/polyfs; echo 127.0.0.2 alias >/etc/hosts
         "$0" secret new >/etc/polyfs/secret"""
     subprocess.check_call(["sh", "-ec", script, BINARY])

@@ -118,6 +118,6 @@ if __name__ == "__main__":
     for name in "polyfs", "mount.polyfs":
         os.symlink(BINARY, name)
     # This namespace's copies of other tests' mounts would keep those busy.
-    sh("""umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; touch fstab
+    sh("""umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; touch fstab
         mount --bind fstab /etc/fstab; mount -t tmpfs none /run; mount -t tmpfs none /var/lib""")
     {"fstab": fstab, "disks": disks}[CASE]()

@@ -220,7 +220,8 @@ def write_beside_queued_write_back(a: Path, b: Path, condition: contextlib.Abstr
     here, there, directory = os.open(a, os.O_RDWR), os.open(b, os.O_RDWR), os.open(a.parent, os.O_RDONLY)
     mapping = mmap.mmap(here, 0)
     with tempfile.TemporaryDirectory() as control, mounted(b"fusectl", Path(control)), condition:
-        slots = Path(control, str(os.minor(os.fstat(here).st_dev)), "max_background")
+        device = os.fstat(here).st_dev
+        slots = Path(control, str(os.major(device) << 20 | os.minor(device)), "max_background")
         usual = slots.read_bytes()
         mapping[:1] = b"a"
         slots.write_bytes(b"0")

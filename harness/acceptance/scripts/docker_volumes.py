@@ -194,8 +194,8 @@ def binds(host: Host) -> None:
     for point in "/state", "/sys/devices/virtual/bdi":
         assert set(on_host).isdisjoint(mounts[point].split()), mounts[point]
     device = next(line.split()[2] for line in table if " polyfs " in line)
-    assert int(Path(f"/sys/class/bdi/{device}/read_ahead_kb").read_text()) > 128
-    passed("the plugin sets the read-ahead, and its binds do not propagate to the host")
+    assert int(Path(f"/sys/class/bdi/{device}-fuseblk/read_ahead_kb").read_text()) > 128
+    passed("the plugin uses a loop device, sets the read-ahead, and its binds do not propagate to the host")
 
 
 def holders(host: Host) -> None:

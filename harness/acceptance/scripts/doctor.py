@@ -277,7 +277,7 @@ def main() -> None:
     for number in range(5):
         resolve(number)
     # This namespace's copies of other tests' mounts would keep those busy.
-    sh("umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; touch log report")
+    sh("umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; touch log report")
     sh("mount --bind hosts0 /etc/hosts; mount -t tmpfs none /dev/shm")
     try:
         {case.__name__: case for case in (host, cluster, progress)}[CASE]()

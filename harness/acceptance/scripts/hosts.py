@@ -481,7 +481,7 @@ def main() -> None:
     os.environ.pop("POLYFS_WAYPOINT", None)
     # This namespace's copies of other tests' mounts would keep those busy.
     sh(
-        "umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; mkdir m; touch log"
+        "umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; mkdir m; touch log"
     )
     cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance, disks
     try:

@@ -46,7 +46,7 @@ def boot(machine: int) -> Process:
 
 
 def set_up_network() -> None:
-    sh("""umount -alci -t fuse.polyfs,fuse || true; mount -t tmpfs none /run
+    sh("""umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; mount -t tmpfs none /run
         ip link set lo up; ip link add lan up type bridge
         ip address add 10.9.0.9/24 dev lan""")
     for it in MACHINES:

@@ -223,7 +223,7 @@ def follow_guide(hosts: list[Host]) -> None:
 def main() -> None:
     assert os.getpid() == 1, "run this in namespaces of its own"
     # This namespace's copies of other tests' mounts would keep those busy.
-    subprocess.call(["umount", "-alci", "-t", "fuse.polyfs,fuse"])
+    subprocess.call(["umount", "-alci", "-t", "fuse.polyfs,fuse,fuseblk.polyfs,fuseblk"])
     Path("polyfs").symlink_to(BINARY)
     os.environ["PATH"] = f"{Path.cwd()}:{os.environ['PATH']}"
     os.environ["POLYFS_LOG"] = LOG

@@ -94,10 +94,11 @@ fn fuse_mounts(ids: &BTreeSet<i32>) -> String {
     for &id in ids {
         for line in read(id, "mountinfo").lines() {
             if let Ok(mount) = MountInfo::from_line(line)
-                && mount.fs_type.split('.').next() == Some("fuse")
-                && let Some(connection) = mount.majmin.strip_prefix("0:")
+                && matches!(mount.fs_type.split('.').next(), Some("fuse" | "fuseblk"))
+                && let Some((major, minor)) = mount.majmin.split_once(':')
+                && let (Ok(major), Ok(minor)) = (major.parse::<u32>(), minor.parse::<u32>())
             {
-                points.insert(connection.to_owned(), mount.mount_point.clone());
+                points.insert((major << 20 | minor).to_string(), mount.mount_point.clone());
             }
         }
     }

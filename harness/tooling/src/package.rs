@@ -16,6 +16,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Files and directories of the repository, and their places below the prefix.
 const COPIED: &[(&str, &str)] = &[
     ("contrib/mount/umount.sh", "sbin/umount.fuse.polyfs"),
+    ("contrib/mount/umount.sh", "sbin/umount.fuseblk.polyfs"),
     (
         "contrib/mount/mount.polyfs.8",
         "share/man/man8/mount.polyfs.8",

@@ -277,6 +277,12 @@ impl ClientHandle {
         self.0.write_losses()
     }
 
+    /// For how long write-back has been stuck. Zero if none is under way.
+    #[must_use]
+    pub fn write_back_stall(&self) -> Duration {
+        self.0.inner().lock().client.write_back_stall()
+    }
+
     /// The mount's latest session, even if it has ended.
     #[must_use]
     pub fn latest_session(&self) -> Option<SessionId> {

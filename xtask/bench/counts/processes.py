@@ -88,7 +88,8 @@ class Perf:
         for group, pids in groups.items():
             names = [f"syscalls.{group}.{name}" for name in ("all", *SYSTEM_CALLS)]
             self.start(names, ["-p", ",".join(map(str, pids)), "-e", events])
-        ours = "||".join(f"connection=={os.minor(point.stat().st_dev)}" for point in points)
+        devices = [point.stat().st_dev for point in points]
+        ours = "||".join(f"connection=={os.major(it) << 20 | os.minor(it)}" for it in devices)
         filters = [f"({ours})", *(f"({ours})&&opcode=={code}" for code in OPCODES.values())]
         arguments = [word for it in filters for word in ("-e", "fuse:fuse_request_send", "--filter", it)]
         self.start([f"fuse.{name}" for name in ("all", *OPCODES)], ["-a", *arguments])

@@ -203,6 +203,27 @@ pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
     found
 }
 
+/// For how long a request that saves writes or deferred changes has made no progress, for any reason but a pause of the process.
+pub(crate) fn write_back_stall(cx: &RequestContext<'_>) -> Duration {
+    let open = cx.requests.open.iter().map(|(_, pending)| pending);
+    let saving = open.filter(|it| {
+        it.slotted
+            && matches!(
+                it.owner,
+                Owner::Job(..) | Owner::Batch(..) | Owner::Deferred(_)
+            )
+    });
+    let progress = saving.map(|it| {
+        cx.requests
+            .last_progress(cx.regions, cx.env, it)
+            .max(it.submitted)
+    });
+    let since = progress
+        .min()
+        .map(|it| it.max(cx.requests.troubles.unpaused));
+    since.map_or(Duration::ZERO, |it| cx.env.now.mono.since(it))
+}
+
 /// The region that a request waits for, and when it last made progress. `None` if the cluster is not to blame.
 fn wait_for_cluster(cx: &RequestContext<'_>, id: RequestId) -> Option<(Key, Instant)> {
     let (now, pending) = (cx.env.now.mono, cx.requests.open.get(&id)?);

@@ -203,8 +203,8 @@ fn replaced(context: &Context) -> Result<Measurement> {
     // One that the kernel has cut off, and is still there, goes.
     let mount = up(context)?;
     let served = mount.id().context("it runs")?.to_string();
-    let cut = r#"minor=$(mountpoint -d "$1"); mkdir control; mount -t fusectl none control
-        echo 1 >"control/${minor#*:}/abort"; umount control
+    let cut = r#"device=$(mountpoint -d "$1"); mkdir control; mount -t fusectl none control
+        echo 1 >"control/$((${device%:*} << 20 | ${device#*:}))/abort"; umount control
         while state=$(cut -d' ' -f3 /proc/$2/stat 2>/dev/null) && [ "$state" != Z ]; do sleep 0.1; done
         ! mountpoint -q "$1" && [ -z "$(grep -F " $1 " /proc/self/mountinfo)" ]"#;
     let arguments = [point.display().to_string(), served];
