@@ -24,7 +24,7 @@ strip -o "$initramfs/polyfs" "$binary"
 strip -o "$initramfs/polyfs-jepsen" "$jepsen"
 echo "${POLYFS_EXERCISE_OPTIONS:-}" >"$initramfs/exercise-options"
 cp -a /etc/alternatives /etc/ld.so.cache "$initramfs/etc"
-find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|autofs4)\.ko' \
+find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|loop|autofs4)\.ko' \
   -exec cp -t "$initramfs/modules" {} +
 cd "$initramfs"
 ln -s usr/{bin,lib,lib64,sbin} .

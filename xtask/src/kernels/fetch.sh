@@ -1,10 +1,10 @@
 #!/bin/bash
 # Usage: fetch.sh SUITE DIRECTORY
-# Unpacks a Debian suite's kernel and FUSE, autofs, virtio and 9p modules into DIRECTORY/root. Uses the host's Debian
+# Unpacks a Debian suite's kernel and FUSE, loop, autofs, virtio and 9p modules into DIRECTORY/root. Uses the host's Debian
 # mirror and leaves the host's package lists alone. Exits with 3 if the mirror does not have the kernel.
 set -euo pipefail
 suite=$1
-compgen -G "$2/root/lib/modules/*/kernel/fs/autofs" >/dev/null && exit 0
+compgen -G "$2/root/lib/modules/*/kernel/drivers/block" >/dev/null && exit 0
 rm -rf "$2/root"
 mkdir -p "$2/apt/lists/partial"
 cd "$2/apt"
@@ -30,5 +30,5 @@ fetch download "$package"
 mkdir root
 dpkg-deb --fsys-tarfile ./*.deb |
   tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9afn]*' \
-    '*/virtio_net.ko' '*failover.ko'
+    '*/virtio_net.ko' '*failover.ko' '*/block/loop.ko'
 mv root ..

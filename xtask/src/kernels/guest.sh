@@ -33,6 +33,7 @@ run() {
     mount-crash) python3 /scripts/mount-crash.py /polyfs "$waypoint" "$(mktemp -d)" ;;
     automount) (cd "$(mktemp -d)" && python3 /scripts/automount.py autofs /polyfs "$waypoint") ;;
     coherence) python3 /scripts/coherence.py /tmp/a /tmp/b /polyfs "$waypoint" ;;
+    host-sync-*) python3 /scripts/host_sync.py "${1#host-sync-}" /polyfs "$waypoint" "$(mktemp -d)" ;;
     exercise) exercise ;;
     notify) notify ;;
     oom-group) python3 /scripts/oom_group.py ;;
@@ -50,7 +51,7 @@ done
 if [ $# = 0 ]; then
   set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
   # The arm64 guest has no exerciser, and the OOM killer is the same there.
-  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise notify oom-group
+  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise notify oom-group host-sync-quick host-sync-limits
   set -- "$@" coherence
 fi
 failed=0

@@ -10,7 +10,7 @@
 /busybox ip link set lo up
 # The dependency between virtio and virtio_ring differs by kernel, and not every kernel has every module.
 for module in virtio_ring virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci \
-  failover net_failover virtio_net netfs fscache 9pnet 9pnet_virtio 9p fuse autofs4; do
+  failover net_failover virtio_net netfs fscache 9pnet 9pnet_virtio 9p fuse loop autofs4; do
   /busybox insmod "/modules/$module.ko" 2>/dev/null
 done
 # The fixed addresses of QEMU's user network.

@@ -56,6 +56,24 @@ pub(super) const MOUNT_CRASH: TestCase = TestCase {
     run: mount_crash,
 };
 
+pub(super) const HOST_SYNC: TestCase = TestCase {
+    id: "kernel-host-sync",
+    title: "sync, syncfs and umount wait for writes; a killed mount leaves no loop device or stuck process",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: |context| host_sync(context, "quick"),
+};
+
+pub(super) const HOST_SYNC_LIMITS: TestCase = TestCase {
+    id: "kernel-sync-limits",
+    title: "sync and umount give up after 30 s of an outage, also without a worker",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: |context| host_sync(context, "limits"),
+};
+
 fn page_cache(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
@@ -111,6 +129,15 @@ fn mount_crash(context: &Context) -> Result<Measurement> {
     let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
     let script = include_str!("../../scripts/mount-crash.py");
     run_script(context, script, &[&context.binary, waypoint, &mounts])
+}
+
+fn host_sync(context: &Context, part: &str) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
+    let (part, node) = (Path::new(part), cluster.process_id(0)?.to_string());
+    let arguments = [part, &context.binary, waypoint, &mounts, Path::new(&node)];
+    let script = include_str!("../../scripts/host_sync.py");
+    run_script(context, script, &arguments)
 }
 
 pub(super) fn run_script(
