@@ -78,6 +78,8 @@ type Outcome = Result<(), Failure>;
 pub(super) struct Replay<'a> {
     script: &'a Script,
     root: OwnedFd,
+    /// `root` is not a private copy, so an unmount fails with EBUSY.
+    pub(super) keeps_busy: bool,
     device: (u32, u32),
     /// The directory of the previous step, which saves a walk to it.
     last_dir: RefCell<Option<(INodeNo, OwnedFd)>>,
@@ -125,8 +127,9 @@ impl<'a> Replay<'a> {
     /// The device rules out a filesystem that is stacked on this one. The request rules out a later mount with the same
     /// device, and the descriptor then keeps that from being reused.
     pub(super) fn open(script: &'a Script, mount: &OwnMount) -> Result<Self, Failure> {
-        let root =
-            clone_mount(&mount.path).or_else(|| fs::open(&mount.path, PATH, Mode::empty()).ok());
+        let copy = clone_mount(&mount.path);
+        let keeps_busy = copy.is_none();
+        let root = copy.or_else(|| fs::open(&mount.path, PATH, Mode::empty()).ok());
         let root = root.ok_or(Failure::Unavailable)?;
         let stat = cached_stat(&root).map_err(|_| Failure::Unavailable)?;
         let device = (stat.stx_dev_major, stat.stx_dev_minor);
@@ -138,6 +141,7 @@ impl<'a> Replay<'a> {
             .then_some(Self {
                 script,
                 root,
+                keeps_busy,
                 device,
                 last_dir: RefCell::default(),
             })

@@ -14,6 +14,9 @@ use crate::notify::refresh::OwnMount;
 /// A replay holds locks in the kernel, for which no signal ends a wait. So it does not wait out an outage.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// The mount is kept open for about this long at a time.
+const HOLD_MAX: Duration = Duration::from_millis(50);
+
 /// The steps of each notice.
 pub(super) type Job = Vec<Vec<Step>>;
 /// For each notice that was tried, whether it must be tried again with newer paths; and what stopped the others.
@@ -22,7 +25,10 @@ pub(super) type Done = (Vec<bool>, Option<Failure>);
 pub(super) struct Replayer<'a> {
     events: &'a Events,
     jobs: mpsc::Sender<Job>,
-    done: mpsc::Receiver<Done>,
+    /// With whether the mount was busy meanwhile.
+    done: mpsc::Receiver<(Done, bool)>,
+    /// About how many notices take [`HOLD_MAX`].
+    batch: usize,
 }
 
 impl<'a> Replayer<'a> {
@@ -41,19 +47,38 @@ impl<'a> Replayer<'a> {
         let files = events.requests.open_files();
         files.with_journal(|journal| journal.add_replayer((std::process::id(), tid)));
         events.requests.replayers.set_own(Some(tid));
-        Ok(Self { events, jobs, done })
+        Ok(Self {
+            events,
+            jobs,
+            done,
+            batch: 4,
+        })
     }
 
-    pub(super) fn run(&self, job: Job) -> Done {
+    /// Tries the first notices of a job.
+    pub(super) fn run(&mut self, mut job: Job) -> Done {
+        let (client, is_full) = (&self.events.client, job.len() >= self.batch);
+        job.truncate(self.batch);
+        let began = client.now();
         let _ = self.jobs.send(job);
-        loop {
+        let (done, was_busy) = loop {
             match self.done.recv_timeout(PATIENCE) {
                 Err(RecvTimeoutError::Timeout) => {
-                    (self.events.requests.replayers).end_stuck_query(&self.events.client)
+                    self.events.requests.replayers.end_stuck_query(client)
                 }
-                done => return done.expect("the replaying thread ends only with this one"),
+                done => break done.expect("the replaying thread ends only with this one"),
             }
+        };
+        let took = client.now().since(began);
+        self.batch = match took > HOLD_MAX {
+            true => (self.batch / 2).max(4),
+            false => self.batch << u32::from(is_full),
+        };
+        if was_busy {
+            // An unmount that retries must find a gap.
+            std::thread::sleep(took);
         }
+        done
     }
 }
 
@@ -64,11 +89,14 @@ impl Drop for Replayer<'_> {
     }
 }
 
-fn replay(script: &Script, mount: &OwnMount, job: &Job) -> Done {
-    let replay = match Replay::open(script, mount) {
-        Ok(replay) => replay,
-        Err(failure) => return (Vec::new(), Some(failure)),
-    };
+fn replay(script: &Script, mount: &OwnMount, job: &Job) -> (Done, bool) {
+    match Replay::open(script, mount) {
+        Ok(replay) => (raise(&replay, job), replay.keeps_busy),
+        Err(failure) => ((Vec::new(), Some(failure)), false),
+    }
+}
+
+fn raise(replay: &Replay<'_>, job: &Job) -> Done {
     let mut repeats = Vec::new();
     for steps in job {
         let mut has_moved = false;

@@ -339,7 +339,7 @@ pub fn unmount(path: &Path, lazy: bool) -> Result<(), MountError> {
     result
 }
 
-const BUSY_RETRIES: u32 = 30;
+const BUSY_RETRIES: u32 = 60;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Unmounts a mount of ours from `path`, wherever else it is mounted.

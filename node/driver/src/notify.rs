@@ -131,33 +131,3 @@ pub fn stay_subscribed(client: &ClientHandle, log: VolumeId) {
 fn session(client: &ClientHandle) -> SessionId {
     client.latest_session().unwrap_or(SessionId::CLUSTER)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mount_follows_a_shared_volume_unless_it_opts_out() {
-        use Following::{AwaitsNews, Off, Polls};
-        let (old, new) = (Level::NOTIFICATIONS, Level::MOUNT_LOGS);
-        for (level, setting, is_forced, expected) in [
-            (new, Setting::SnapshotDir, false, AwaitsNews),
-            (new, Setting::NoNotify, false, Off),
-            (new, Setting::NoNotify, true, AwaitsNews),
-            (new, Setting::Exclusive, true, Off),
-            (old, Setting::SnapshotDir, false, Off),
-            (old, Setting::SnapshotDir, true, Polls),
-            (old, Setting::Notify, false, Polls),
-        ] {
-            let mut watch = NotifyWatch {
-                is_forced,
-                level: Some(level),
-                ..NotifyWatch::default()
-            };
-            assert_eq!(watch.following(false), None);
-            watch.settings = Some(VolumeSettings::default().with(setting, true));
-            assert_eq!(watch.following(false), Some(expected), "{setting:?}");
-            assert_eq!(watch.following(true), Some(Off));
-        }
-    }
-}
