@@ -84,6 +84,7 @@ impl ClientSettings {
             Self::VOLUME_TIMEOUT => client.follow_volume_timeout(),
             own => client.set_timeout(own),
         }
+        client.report_timeout();
         client.set_sync_on_close(self.sync_on_close);
         if let Some(id) = std::env::var(MOUNT_ID_VARIABLE)
             .ok()

@@ -170,6 +170,13 @@ impl Client {
         self.set_volume_settings(self.volume_settings());
     }
 
+    /// Tells the master at once, and not at the next renewal, if the mount has no timeout. Until it knows, it would not retain
+    /// the session through an absence (P21). The driver follows it with `Input::Tick`.
+    pub fn report_timeout(&mut self, now: Now) {
+        self.advance(now);
+        self.parts.env.timers.set(now.mono, timers::Wake::Session);
+    }
+
     /// Whether the timeout is the volume's.
     #[must_use]
     pub const fn follows_volume_timeout(&self) -> bool {

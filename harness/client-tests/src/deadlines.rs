@@ -1,6 +1,6 @@
 //! When a call that waits for another mount times out.
 
-use polyfs_client::port::Input;
+use polyfs_client::port::{Input, MasterRequest, Output};
 use polyfs_schema::level::Level;
 use polyfs_schema::request::{Answer, Refusal};
 use polyfs_schema::vfs::Call;
@@ -27,4 +27,21 @@ fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
         assert_eq!(cluster.has_finished(call), second >= 90, "at {second} s");
         cluster.pass_millis(1000);
     }
+}
+
+#[test]
+fn the_master_learns_before_the_next_renewal_that_a_mount_has_no_timeout() {
+    let mut cluster = Cluster::at(Level::COURTESY);
+    let (client, now) = (&mut cluster.clients[0], cluster.now);
+    let expected = MasterRequest::SetPatient {
+        session: client.session_id().unwrap(),
+        is_patient: true,
+    };
+    client.follow_volume_timeout();
+    client.report_timeout(now);
+    client.handle_input(now, Input::Tick);
+    let mut outputs = std::iter::from_fn(|| client.poll_output());
+    assert!(
+        outputs.any(|it| matches!(it, Output::SendMaster { request, .. } if request == expected))
+    );
 }

@@ -178,6 +178,12 @@ impl ClientHandle {
         self.0.inner().lock().client.follow_volume_timeout();
     }
 
+    /// See [`polyfs_client::Client::report_timeout`].
+    pub fn report_timeout(&self) {
+        self.0
+            .update(&mut |inner, now| inner.client.report_timeout(now));
+    }
+
     /// Whether the timeout is the volume's.
     #[must_use]
     pub fn follows_volume_timeout(&self) -> bool {
