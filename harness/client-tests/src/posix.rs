@@ -219,6 +219,7 @@ fn one_unprivileged_write_in_a_batch_clears_set_id_bits() {
             let write = calls::write((ino, handle), None, "x".into());
             cluster
                 .with_context(CallContext {
+                    is_passive: false,
                     copy_from: None,
                     umask: 0,
                     temporary: false,
