@@ -144,6 +144,9 @@ pub enum IoCause {
     /// A data region returned the error.
     #[error("region {0} on node {1} found no intact copy of the data; run `polyfs fsck`")]
     Unreadable(GroupId, NodeId),
+    /// The region map shows no replica of a data region.
+    #[error("every node that held region {0} was removed; run `polyfs status`")]
+    RegionLost(GroupId),
     /// A metadata region returned the error.
     #[error("region {0} on node {1} lacks the metadata, or has unfinished appends to the file")]
     Rejected(GroupId, NodeId),
@@ -190,7 +193,7 @@ impl IoCause {
     pub const fn code(self) -> &'static str {
         match self {
             Self::TimedOut(_) => "timed-out",
-            Self::Unreadable(..) => "unreadable",
+            Self::Unreadable(..) | Self::RegionLost(_) => "unreadable",
             Self::Rejected(..) => "rejected",
             Self::WritesLost(_) => "writes-lost",
             Self::SessionExpired => "session-expired",

@@ -580,7 +580,14 @@ impl MasterState {
                 replica: *replica,
                 node: placed.node,
             };
-            let replicas = group.replicas.iter().map(place).collect();
+            let mut replicas: Vec<_> = group.replicas.iter().map(place).collect();
+            // No replica tells mounts that the region is lost.
+            if replicas
+                .iter()
+                .all(|it| self.removed.contains_key(&it.node))
+            {
+                replicas.clear();
+            }
             Some(RegionLine {
                 group: *id,
                 space,

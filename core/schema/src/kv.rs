@@ -111,6 +111,11 @@ pub trait KvRead {
     fn request_repair(&self) -> bool {
         false
     }
+
+    /// Whether the last attempt at a requested repair has found no intact copy, so that a retry would be in vain.
+    fn is_beyond_repair(&self) -> bool {
+        false
+    }
 }
 
 /// Write access to region state. The changes of one log entry become durable atomically.

@@ -3,7 +3,7 @@
 //! Code that meets a fault reports it here and fails. A fault concerns either one replica or the whole node. The
 //! server's disk fault handler acts on the reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -67,6 +67,8 @@ pub struct Damage {
 
 /// The most chunks under repair. Further ones are reported again by the next read.
 const REPAIRS_MAX: usize = 16;
+/// The most chunks that are remembered as lost. A read of another one waits for a further attempt at its repair.
+const LOST_MAX: usize = 1024;
 
 /// A damaged chunk that a peer may be able to supply.
 struct Repair {
@@ -79,6 +81,8 @@ struct Repair {
 #[derive(Default)]
 struct State {
     repairs: SortedMap<(GroupId, Vec<u8>), Repair>,
+    /// The chunks whose last repair found no intact copy, latest first.
+    lost: VecDeque<(GroupId, Vec<u8>)>,
     damage: SortedMap<(GroupId, Option<ReplicaId>), String>,
     /// Damage that was found while reading a snapshot. No client needs those bytes from this replica.
     snapshot_damage: BTreeMap<GroupId, String>,
@@ -205,6 +209,23 @@ impl Health {
             }
         }
         new
+    }
+
+    /// Records whether a chunk under repair has no intact copy. Returns whether a client has tried to read it.
+    pub fn set_lost(&self, group: GroupId, key: &[u8], is_lost: bool) -> bool {
+        let (mut state, chunk) = (self.inner.state.lock(), (group, key.to_vec()));
+        let is_needed = state.repairs.get(&chunk).is_some_and(|it| it.is_needed);
+        state.lost.retain(|it| *it != chunk);
+        if is_lost {
+            state.lost.push_front(chunk);
+            state.lost.truncate(LOST_MAX);
+        }
+        is_needed
+    }
+
+    pub(crate) fn is_lost(&self, group: GroupId, key: &[u8]) -> bool {
+        let state = self.inner.state.lock();
+        state.lost.iter().any(|it| it.0 == group && it.1 == key)
     }
 
     /// Ends a chunk's repair. If it has failed, the whole replica counts as damaged.

@@ -24,6 +24,7 @@ use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::extents::PageMap;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
+use super::health::Health;
 use super::holding::Holding;
 use super::state::{Part, Waiting};
 
@@ -300,6 +301,8 @@ pub struct ViewKv<'v, D: Dir> {
     /// The chunks whose pages could not be read. They fail the replica, unless their repair is requested.
     damaged: RefCell<Vec<ChunkError>>,
     repairs: RefCell<Vec<ChunkError>>,
+    /// Knows which chunks of the group have no intact copy.
+    health: Option<(&'v Health, GroupId)>,
 }
 
 impl<'v, D: Dir> ViewKv<'v, D> {
@@ -311,8 +314,15 @@ impl<'v, D: Dir> ViewKv<'v, D> {
             waiting,
             damaged: RefCell::default(),
             repairs: RefCell::default(),
+            health: None,
             first_error: FirstError::default(),
         }
+    }
+
+    /// Lets it tell which damage is beyond repair.
+    pub(super) const fn with_health(mut self, health: &'v Health, group: GroupId) -> Self {
+        self.health = Some((health, group));
+        self
     }
 
     /// The store's first error, if any.
@@ -430,5 +440,12 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         let is_damaged = !damaged.is_empty();
         self.repairs.borrow_mut().extend(damaged);
         is_damaged
+    }
+
+    fn is_beyond_repair(&self) -> bool {
+        self.health.is_some_and(|(health, group)| {
+            let repairs = self.repairs.borrow();
+            repairs.iter().any(|(key, _)| health.is_lost(group, key))
+        })
     }
 }

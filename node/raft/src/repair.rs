@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_net::wire::{Call, Ends, RaftCall, RaftReply, Reply};
+use polyfs_net::wire::{Call, Ends, RaftCall, RaftReply, Refused, Reply};
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::PAGE_BYTES;
@@ -48,6 +48,17 @@ pub(crate) async fn serve<R: Runtime>(
     Some(RaftReply::Pages { applied, content })
 }
 
+/// The result of an attempt to repair a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repaired {
+    /// It is intact now, or gone.
+    Yes,
+    /// Another voter may have an intact copy.
+    No,
+    /// Every other voter has responded that it cannot read a damaged page either, or there is none.
+    Lost,
+}
+
 /// Repairs the chunks of one replica.
 pub struct Repairer<'a, R: Runtime> {
     state: &'a GroupState<R>,
@@ -66,39 +77,52 @@ impl<'a, R: Runtime> Repairer<'a, R> {
         let keys = view.and_then(|view| step.chunks(&view, self.state.holding()));
         let keys = keys.unwrap_or_default();
         for key in &keys {
-            if !self.repair(key).await {
+            if self.repair(key).await != Repaired::Yes {
                 return false;
             }
         }
         !keys.is_empty()
     }
 
-    /// Repairs a chunk. Returns whether it is intact now, or gone.
-    pub async fn repair(&self, key: &[u8]) -> bool {
-        let record = self.state.record();
-        let mut peers = self.state.voters();
-        peers.retain(|it| *it != record.replica);
-        if peers.is_empty() || self.links.gate().level() < Some(Level::PAGE_REPAIR) {
-            return false;
+    /// Whether the group has another voter.
+    pub fn has_peers(&self) -> bool {
+        !self.peers().is_empty()
+    }
+
+    fn peers(&self) -> Vec<ReplicaId> {
+        let (own, voters) = (self.state.record().replica, self.state.voters());
+        voters.into_iter().filter(|it| *it != own).collect()
+    }
+
+    /// Repairs a chunk.
+    pub async fn repair(&self, key: &[u8]) -> Repaired {
+        let peers = self.peers();
+        if peers.is_empty() {
+            return Repaired::Lost;
         }
+        if self.links.gate().level() < Some(Level::PAGE_REPAIR) {
+            return Repaired::No;
+        }
+        let mut result = Repaired::Lost;
         for _ in 0..ROUNDS {
             for peer in &peers {
                 match self.repair_from(*peer, key).await {
-                    Ok(true) => return true,
-                    Ok(false) => {}
+                    Ok(Repaired::Yes) => return Repaired::Yes,
+                    Ok(Repaired::No) => result = Repaired::No,
+                    Ok(Repaired::Lost) => {}
                     Err(error) => {
                         tracing::warn!(group = %self.state.group, %error, "cannot repair a chunk");
-                        return false;
+                        return Repaired::No;
                     }
                 }
             }
             self.state.log.runtime().sleep(PAUSE).await;
         }
-        false
+        result
     }
 
-    /// Returns whether no damage is left.
-    async fn repair_from(&self, peer: ReplicaId, key: &[u8]) -> Result<bool, StoreError> {
+    /// The result as if `peer` were the only other voter.
+    async fn repair_from(&self, peer: ReplicaId, key: &[u8]) -> Result<Repaired, StoreError> {
         let (state, runtime) = (self.state, self.state.log.runtime());
         let turn = state.shared.turn().await;
         let (view, since, version) = (
@@ -107,7 +131,7 @@ impl<'a, R: Runtime> Repairer<'a, R> {
             state.gate.version(),
         );
         let Some(lineage) = state.holding().lineage_of(key) else {
-            return Ok(true);
+            return Ok(Repaired::Yes);
         };
         drop(turn);
         let owned = key.to_vec();
@@ -115,7 +139,7 @@ impl<'a, R: Runtime> Repairer<'a, R> {
         // The view keeps the blocks from being reused, so a page in the same block is the same version.
         let (damaged, view) = runtime.blocking(Lane::Read, verify).await;
         let (damaged, map) = (damaged?, view.chunk_map(lineage, key)?.unwrap_or_default());
-        let mut left = damaged;
+        let (mut left, mut lacking) = (damaged, false);
         for first in (0..256).step_by(PAGES_MAX as usize) {
             let pages = damaged.within(PageMask::of(first..first + PAGES_MAX));
             if pages == PageMask::NONE {
@@ -125,6 +149,7 @@ impl<'a, R: Runtime> Repairer<'a, R> {
                 break;
             };
             let Reply::Raft(RaftReply::Pages { applied, content }) = reply else {
+                lacking |= matches!(reply, Reply::Refused(Refused::PayloadUnavailable));
                 continue;
             };
             if applied < since && !planted!("repaired_from_lagging_peer")
@@ -144,7 +169,11 @@ impl<'a, R: Runtime> Repairer<'a, R> {
             let pages = damaged.without(left).count();
             tracing::warn!(group = %state.group, %peer, pages, "repaired damaged pages from a peer; check this node's disk");
         }
-        Ok(left == PageMask::NONE)
+        Ok(match lacking {
+            _ if left == PageMask::NONE => Repaired::Yes,
+            true => Repaired::Lost,
+            false => Repaired::No,
+        })
     }
 
     /// `None` if the peer is unreachable.

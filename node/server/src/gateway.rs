@@ -172,10 +172,7 @@ impl<R: Runtime> Gateway<R> {
                     .heard(request.header.session, &Route::Conn(from));
                 match self.groups.group(request.header.group) {
                     Some(group) => group.request_as(Some(rights), request, payload, answer),
-                    None => answer(
-                        Reply::Answer(Answer::Refused(Refusal::NoRegion)),
-                        Bytes::new(),
-                    ),
+                    None => answer(self.groups.reply_without_replica(&request), Bytes::new()),
                 }
             }
             (Call::RenewLeases(mut frame), Some(rights)) => {

@@ -16,10 +16,11 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_raft::machines;
 use polyfs_raft::replica::Replica;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, Assertion, Refusal, Request, Space};
+use polyfs_schema::request::{Answer, Assertion, DataQuery, Refusal, Request, RequestBody, Space};
 use polyfs_schema::session_ends::{FenceReport, SessionSet};
 
 use crate::context::Context;
@@ -84,6 +85,8 @@ pub(crate) struct Groups<R: Runtime> {
     table: Mutex<SortedMap<GroupId, Group<R>>>,
     /// The groups for which a directive, a split or a deletion is running.
     busy: Mutex<SortedSet<GroupId>>,
+    /// The regions whose only replica was here, and was closed for damage.
+    lost: Mutex<SortedSet<GroupId>>,
     fence: Arc<SessionFence>,
 }
 
@@ -93,6 +96,7 @@ impl<R: Runtime> Groups<R> {
             context: Arc::clone(context),
             table: Mutex::default(),
             busy: Mutex::default(),
+            lost: Mutex::default(),
             fence: Arc::default(),
         })
     }
@@ -157,11 +161,25 @@ impl<R: Runtime> Groups<R> {
     pub(crate) fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         match self.group(request.header.group) {
             Some(group) => group.request(request, payload, answer),
-            None => answer(
-                Reply::Answer(Answer::Refused(Refusal::NoRegion)),
-                Bytes::new(),
-            ),
+            None => answer(self.reply_without_replica(&request), Bytes::new()),
         }
+    }
+
+    /// Records that the only replica of a data region was closed.
+    pub(crate) fn note_lost(&self, group: GroupId) {
+        self.lost.lock().insert(group);
+    }
+
+    /// The reply for a region that has no open replica here. If it has none elsewhere, a mount would retry forever.
+    pub(crate) fn reply_without_replica(&self, request: &Request) -> Reply {
+        let is_probe = matches!(&request.body, RequestBody::DataQuery(DataQuery::Verify { chunks }) if chunks.is_empty());
+        let is_from_mount = is_probe || request.header.session != SessionId::CLUSTER;
+        Reply::Answer(
+            match is_from_mount && self.lost.lock().contains(&request.header.group) {
+                true => Answer::Data(Err(FsError::Io)),
+                false => Answer::Refused(Refusal::NoRegion),
+            },
+        )
     }
 
     /// Handles a mount's lease frame. The response names the regions led here that confirm it (P8).

@@ -6,7 +6,7 @@ use std::time::Duration;
 use polyfs_access::{fsck, scrub, volume};
 use polyfs_master::entry::Entry;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::vfs::{Call, Reply};
 use polyfs_schema::volume::VolumeOptions;
@@ -43,14 +43,18 @@ async fn damaged(nodes: u64, replicas: Replicas) -> (Cluster, GroupId, u64) {
     pause(10).await;
     let group = regions(&cluster, created.expect("it is created").id)[0];
     let node = cluster.leader(group).expect("it has a leader");
+    damage(&mut cluster, node).await;
+    (cluster, group, node)
+}
+
+async fn damage(cluster: &mut Cluster, node: u64) {
     let image = cluster.dirs[&node].plain_image("data-0000");
     for (page, bytes) in image.chunks(4096).enumerate() {
         if bytes[..64] == [b'R'; 64] {
             cluster.dirs[&node].flip("data-0000", page * 4096 + 10, 1);
         }
     }
-    restart(&mut cluster, node).await;
-    (cluster, group, node)
+    restart(cluster, node).await;
 }
 
 async fn restart(cluster: &mut Cluster, node: u64) {
@@ -59,10 +63,11 @@ async fn restart(cluster: &mut Cluster, node: u64) {
     pause(15).await;
 }
 
-/// Reading `file` gives EIO, status names its volume, and the nodes serve the bystander.
-async fn assert_isolated(cluster: &Cluster, file: &str) {
-    let mount = cluster.mount_volume(1, NAME).await;
-    mount.client.set_timeout(Some(Duration::from_secs(10)));
+/// Reading `file` gives EIO at once, on a mount without a timeout.
+async fn assert_unreadable(cluster: &Cluster, file: &str) {
+    let running = *cluster.nodes.keys().next().expect("a node runs");
+    let mount = cluster.mount_volume(running, NAME).await;
+    mount.client.set_timeout(None);
     let (dir, name) = (mount.root, file.into());
     let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
         panic!("lookup fails")
@@ -71,7 +76,7 @@ async fn assert_isolated(cluster: &Cluster, file: &str) {
     let Ok(Reply::Opened(handle)) = mount.call(Call::Open { ino, flags }).await else {
         panic!("open fails")
     };
-    let (offset, size) = (0, 1 << 20);
+    let (offset, size, began) = (0, 1 << 20, time::Instant::now());
     let read = mount
         .call(Call::Read {
             ino,
@@ -81,10 +86,19 @@ async fn assert_isolated(cluster: &Cluster, file: &str) {
         })
         .await;
     assert_eq!(read.err(), Some(FsError::Io));
+    assert!(
+        began.elapsed() < Duration::from_secs(3),
+        "the read has waited"
+    );
+    unmount(mount).await;
+}
+
+/// Reading `file` gives EIO, status names its volume, and the nodes serve the bystander.
+async fn assert_isolated(cluster: &Cluster, file: &str) {
+    assert_unreadable(cluster, file).await;
     for node in cluster.nodes.values() {
         assert_eq!(node.health().ended(), None);
     }
-    unmount(mount).await;
     cluster
         .until("status names the volume", |it| {
             it.why.iter().any(|why| why.contains(NAME))
@@ -110,6 +124,31 @@ fn a_bad_page_fails_only_its_reads_and_other_damage_only_its_region() {
         assert_isolated(&cluster, "0").await;
         restart(&mut cluster, node).await;
         assert_intact(&cluster, NAME, 1).await;
+    });
+}
+
+#[test]
+fn a_page_that_is_damaged_in_every_replica_fails_only_its_reads() {
+    once(async || {
+        let (mut cluster, _, first) = damaged(3, Replicas::Count(3)).await;
+        for node in (1..=3).filter(|node| *node != first) {
+            damage(&mut cluster, node).await;
+        }
+        assert_unreadable(&cluster, "bad").await;
+        pause(10).await;
+        assert_intact(&cluster, NAME, 1).await;
+    });
+}
+
+#[test]
+fn the_data_of_a_removed_node_fails_at_once() {
+    once(async || {
+        let (mut cluster, _, node) = damaged(3, Replicas::Count(1)).await;
+        cluster.kill(node).await;
+        pause(15).await;
+        let removed = NodeId(node);
+        cluster.propose(Entry::Remove { node: removed }).await;
+        assert_unreadable(&cluster, "0").await;
     });
 }
 

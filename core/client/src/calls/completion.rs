@@ -34,6 +34,10 @@ pub(crate) fn send_ready(parts: &mut Parts) {
             give_up(parts, id);
         } else if parts.programs.is_call_fenced(parts.requests.call_of(id)) {
             fail(parts, id);
+        } else if let Some(region) = parts.requests.lost_region(&parts.regions, id) {
+            let cause = IoCause::RegionLost(region);
+            waits::record_failure(&mut parts.request_context(), id, cause);
+            fail(parts, id);
         } else {
             send::transmit(&mut parts.request_context(), id);
         }

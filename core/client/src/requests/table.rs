@@ -346,6 +346,13 @@ impl Requests {
         Some(answer)
     }
 
+    /// The request's data region, if all nodes with its replicas were removed from the cluster.
+    pub(crate) fn lost_region(&self, regions: &RegionMap, id: RequestId) -> Option<GroupId> {
+        let pending = self.open.get(&id).filter(|it| it.space == Space::Data)?;
+        let line = regions.find(pending.space, pending.place)?;
+        (line.replicas.is_empty() && line.leader.is_none()).then_some(line.group)
+    }
+
     /// When the request, or the traffic that it is queued behind, last advanced.
     pub(super) fn last_progress(
         &self,

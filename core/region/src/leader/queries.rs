@@ -15,6 +15,7 @@ use polyfs_schema::txn::{TxnReply, TxnRequest};
 use super::leases::context::LeaseContext;
 use super::parts::Parts;
 use super::pending::{Job, Operation, Query, Tentative};
+use super::port::Asker;
 use super::{absences, feed, intents, operations, prefetch, replies, snapshot_reads};
 use crate::query::{self, DataFound, Miss};
 
@@ -114,6 +115,14 @@ fn committed(reply: &Result<MetaReply, Miss>) -> Option<Result<MetaReply, FsErro
     }
 }
 
+/// A read has met damaged file data. The client retries during the repair, and must not if there can be none.
+pub(super) fn respond_to_damage(cx: &mut LeaseContext<'_>, asker: Asker) {
+    match cx.state.is_beyond_repair() {
+        true => cx.env.respond(asker, Answer::Data(Err(FsError::Io))),
+        false => cx.env.refuse(asker, Refusal::Busy),
+    }
+}
+
 fn run_data(
     parts: &mut Parts,
     cx: &mut LeaseContext<'_>,
@@ -122,7 +131,7 @@ fn run_data(
 ) -> Result<(), KvError> {
     let found = query::data(cx.state, asked);
     if cx.state.request_repair() {
-        cx.env.refuse(query.asker, Refusal::Busy);
+        respond_to_damage(cx, query.asker);
         return Ok(());
     }
     match found? {

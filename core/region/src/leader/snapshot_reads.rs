@@ -10,15 +10,15 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::PREFETCH_FILES_MAX;
 use polyfs_schema::request::{
-    Answer, DataQuery, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal,
-    RequestBody, Views,
+    Answer, DataQuery, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, RequestBody,
+    Views,
 };
 use polyfs_schema::security::policy::{Target, requirement};
 use polyfs_schema::snapshot::VolumeEra;
 
 use super::leases::context::LeaseContext;
 use super::port::Asker;
-use super::{prefetch, view_grants};
+use super::{prefetch, queries, view_grants};
 use crate::old::SnapshotView;
 use crate::query::{self, DataFound, Miss};
 use crate::volume_boundary::volume_of;
@@ -37,7 +37,7 @@ pub(super) fn respond(
     let RequestBody::MetaQuery(query) = body else {
         let found = read_data(state, id, body, is_removed);
         if state.request_repair() {
-            cx.env.refuse(asker, Refusal::Busy);
+            queries::respond_to_damage(cx, asker);
             return Ok(());
         }
         let (answer, payload) = match found? {

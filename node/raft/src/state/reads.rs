@@ -97,7 +97,8 @@ impl<R: Runtime> GroupState<R> {
         holding: Holding,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Result<T, KvError> {
-        let kv = ViewKv::new(view, holding, &self.waiting);
+        let kv =
+            ViewKv::new(view, holding, &self.waiting).with_health(self.log.health(), self.group);
         let read = read(&kv);
         for (key, error) in kv.take_repairs() {
             self.log

@@ -3,11 +3,12 @@
 //! A replica with a second damaged chunk is verified whole, since its disk has probably lost more.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
-use polyfs_raft::repair::Repairer;
+use polyfs_raft::repair::{Repaired, Repairer};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::Checked;
 use polyfs_schema::ids::GroupId;
@@ -19,6 +20,8 @@ use crate::replicas::sole_voter::dependent_pool;
 
 /// A replica is verified after this many repairs.
 const REPAIRS_BEFORE_VERIFYING: u64 = 2;
+/// How long a node goes on serving after a read has found damage that stops it.
+const LAST_RESPONSES: Duration = Duration::from_secs(2);
 
 /// The chunk repairs of one node.
 pub(super) struct ChunkRepairs<R: Runtime> {
@@ -70,11 +73,21 @@ impl<R: Runtime> ChunkRepairs<R> {
             {
                 tracing::warn!(%group, %error, "cannot record that the replica is suspect");
             }
+            health.set_lost(group, &key, true);
             return health.end_repair(group, key, true);
         }
         let repairer = Repairer::new(replica.state(), self.context.links());
-        let is_repaired = repairer.repair(&key).await;
-        health.end_repair(group, key, is_repaired || !self.is_open(&replica));
+        let result = repairer.repair(&key).await;
+        let (is_repaired, is_lost) = (result == Repaired::Yes, result == Repaired::Lost);
+        let fails_reads = health.set_lost(group, &key, is_lost) && is_lost;
+        let is_alone = !repairer.has_peers();
+        if fails_reads && is_alone {
+            // The node is about to stop. A reader that had no response by then would stop it again after each restart.
+            self.context.runtime().sleep(LAST_RESPONSES).await;
+        }
+        // Retiring one damaged replica after another would lose the region's intact data too.
+        let stays = is_repaired || fails_reads && !is_alone;
+        health.end_repair(group, key, stays || !self.is_open(&replica));
         if is_repaired && self.count(group) == REPAIRS_BEFORE_VERIFYING {
             self.verify(&replica, &repairer).await;
             self.counts.lock().remove(&group);

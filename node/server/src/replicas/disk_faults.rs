@@ -64,6 +64,8 @@ impl<R: Runtime> DiskFaults<R> {
     pub(super) async fn retire_found(&self, found: &Found) -> Result<(), NodeError> {
         for (group, record) in self.context.state().records()? {
             if self.marks.is_retired(group, record.replica) {
+                let memberships = self.possible_memberships(group, &record).await;
+                self.note_if_lost(group, &record, &memberships);
                 continue;
             }
             let what = found.logs.get(&group);
@@ -91,7 +93,16 @@ impl<R: Runtime> DiskFaults<R> {
             let what = what.to_owned();
             return Err(NodeFailure::OnlyVoter { group, what }.into());
         }
+        self.note_if_lost(group, record, &memberships);
         self.marks.retire(group, record.replica, what).await
+    }
+
+    /// Makes the calls for a pool's region fail, if no membership that may be in effect has another voter.
+    fn note_if_lost(&self, group: GroupId, record: &ReplicaRecord, memberships: &[Membership]) {
+        let is_alone = |it: &Membership| it.voter_ids().eq([record.replica.0]);
+        if memberships.iter().all(is_alone) && pool_of(self.context.state(), record).is_some() {
+            self.groups.note_lost(group);
+        }
     }
 
     /// The memberships that may be in effect. The applied state may lag the log.
@@ -215,6 +226,7 @@ impl<R: Runtime> DiskFaults<R> {
                     .health()
                     .end(NodeFailure::OnlyVoter { group, what });
             }
+            self.note_if_lost(group, &replica.state().record(), &memberships);
         }
         // Stop responding first, since writing the mark may take long on a failing disk.
         replica.fall_silent();
