@@ -52,6 +52,8 @@ enum Purpose {
     Patience(SessionId, bool),
     /// Asks which containers were replaced.
     Attend(SessionId),
+    /// Ends the retention of a crashed worker's session.
+    Predecessor,
 }
 
 /// An open session.
@@ -113,6 +115,8 @@ pub(super) struct Session {
     /// The session that the master knows to have no timeout (P21).
     patient: Option<SessionId>,
     attendance: Attendance,
+    /// A crashed worker's session, until the master is asked not to wait for its return.
+    crashed: Option<SessionId>,
 }
 
 impl Session {
@@ -139,6 +143,7 @@ impl Session {
             renewed_level: None,
             patient: None,
             attendance: Attendance::new(),
+            crashed: None,
         }
     }
 
@@ -282,6 +287,16 @@ impl Session {
     }
 
     fn report_patience(&mut self, env: &mut Env, session: SessionId) {
+        // Sent once: if it is lost, that session only keeps deleted files for longer.
+        if let Some(crashed) = self.crashed.take().filter(|it| *it != session)
+            && env.level >= Level::COURTESY
+        {
+            let request = MasterRequest::SetPatient {
+                session: crashed,
+                is_patient: false,
+            };
+            self.send(env, Purpose::Predecessor, request);
+        }
         let is_patient = env.deadlines.timeout() == Duration::MAX && !env.config.read_only;
         if is_patient != self.is_patient() && env.level >= Level::COURTESY {
             let request = MasterRequest::SetPatient {
@@ -393,6 +408,7 @@ impl Session {
             | Purpose::MapChanges
             | Purpose::Patience(..)
             | Purpose::Attend(_)
+            | Purpose::Predecessor
             | Purpose::Pin(_) => env.timers.set(again, Wake::Session),
         }
     }
@@ -404,6 +420,9 @@ impl Session {
         reply: MasterReply,
     ) -> Option<SessionEvent> {
         let (purpose, sent) = self.in_flight.remove(&message)?;
+        if purpose == Purpose::Predecessor {
+            return None;
+        }
         match reply {
             MasterReply::Opened {
                 session,
@@ -627,7 +646,7 @@ impl Session {
 
     /// Continues the writer epoch of a crashed predecessor, whose latest session was `previous`.
     pub(super) const fn follow(&mut self, previous: SessionId) {
-        self.latest = Some(previous);
+        (self.latest, self.crashed) = (Some(previous), Some(previous));
     }
 
     pub(super) const fn latest(&self) -> Option<SessionId> {

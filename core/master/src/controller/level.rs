@@ -5,7 +5,7 @@
 use alloc::string::ToString as _;
 
 use polyfs_collections::{CompactCollect as _, SortedMap};
-use polyfs_schema::ids::NodeId;
+use polyfs_schema::ids::{NodeId, SessionId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::planted;
@@ -51,6 +51,16 @@ impl Controller {
         self.mounts
             .ceiling(state)
             .is_none_or(|ceiling| ceiling >= level)
+    }
+
+    /// Whether the level would rise if the `absent` sessions ended.
+    #[must_use]
+    pub fn level_awaits(&self, now: Instant, state: &MasterState, absent: &[SessionId]) -> bool {
+        let is_newer = |node: &NodeId| {
+            let vitals = self.current_vitals(now, state, *node);
+            vitals.is_some_and(|it| it.levels.newest > state.level)
+        };
+        state.nodes.keys().all(is_newer) && self.mounts.only_old_among(state, absent)
     }
 
     /// The reason for status, when only mounts hold the level back.

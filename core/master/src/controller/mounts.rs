@@ -75,6 +75,15 @@ impl Mounts {
             .min()
     }
 
+    /// Whether some mounts are not known to support the next level, and all of those are among `sessions`.
+    pub(super) fn only_old_among(&self, state: &MasterState, sessions: &[SessionId]) -> bool {
+        let all = self.all(state);
+        let mut old = all
+            .filter(|(_, info)| info.is_none_or(|it| it.newest <= state.level))
+            .peekable();
+        old.peek().is_some() && old.all(|(session, _)| sessions.contains(&session))
+    }
+
     /// A description of each mount that is not known to support the next level.
     pub(super) fn holding_back(&self, state: &MasterState) -> Vec<String> {
         let described = self.all(state).filter_map(|(session, info)| match info {

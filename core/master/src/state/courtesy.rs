@@ -62,6 +62,13 @@ pub fn retentions(state: &MasterState, contended: &[VolumeId]) -> SortedMap<Sess
     retentions
 }
 
+/// Gives sessions no longer than a mount with a timeout gets, because the cluster waits for their end.
+pub fn shorten(retentions: &mut SortedMap<SessionId, Duration>) {
+    for retention in retentions.values_mut() {
+        *retention = RETENTION.min(*retention);
+    }
+}
+
 /// The volume whose retained sessions would make `request` fail.
 #[must_use]
 pub fn contended_by(state: &MasterState, request: &VolumeRequest) -> Option<VolumeId> {
@@ -74,6 +81,15 @@ pub fn contended_by(state: &MasterState, request: &VolumeRequest) -> Option<Volu
         let becomes_exclusive =
             settings.has(Setting::Exclusive) && !writers::is_exclusive(state, *id);
         return becomes_exclusive.then_some(*id);
+    }
+    // A rename is a restore of a volume that is not removed.
+    if let VolumeRequest::Propose(VolumeEntry::Change {
+        id,
+        change: VolumeChange::Restore(_),
+        ..
+    }) = request
+    {
+        return Some(*id);
     }
     writers::must_be_unmounted(request)
 }

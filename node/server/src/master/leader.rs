@@ -220,7 +220,17 @@ impl<R: Runtime> MasterLeader<R> {
         self.under_term(|term, now| {
             let (sessions, term_state) = (&mut term.sessions, &mut term.term_state);
             let contended = Vec::from_iter(term_state.cuts.running.keys().copied().chain(wanted));
-            sessions.limit_retention(&courtesy::retentions(&*self.state()?, &contended));
+            let state = self.state()?;
+            let mut retentions = courtesy::retentions(&state, &contended);
+            // Absent mounts keep deleted files, and hold back the feature level.
+            let absent = Vec::from_iter(sessions.retained(now.mono));
+            if !absent.is_empty()
+                && (term_state.is_low_on_space(now, &state)
+                    || (term_state.controller).level_awaits(now.mono, &state, &absent))
+            {
+                courtesy::shorten(&mut retentions);
+            }
+            sessions.limit_retention(&retentions);
             sessions.handle_input(now, Input::Tick);
             term_state.volumes.retained = sessions.retained(now.mono).compact_collect();
             let outputs = std::iter::from_fn(|| sessions.poll_output());

@@ -293,6 +293,9 @@ fn a_session_without_a_timeout_is_retained_beside_others_until_it_is_replaced() 
         apply(state, Entry::SetPatient(session, true));
     }
     assert_eq!(retained(state, &[]), [(writer, 3600)]);
+    let mut shortened = courtesy::retentions(state, &[]);
+    courtesy::shorten(&mut shortened);
+    assert_eq!(shortened[&writer].as_secs(), 120);
     assert_eq!(retained(state, &[VOLUME]), []);
     resume(state, writer).unwrap();
     assert_eq!(retained(state, &[]), []);
