@@ -188,7 +188,7 @@ async fn serve(
     if !matches!(end, Ok(Ended::Unmounted)) {
         unmount::limit_volume_timeout(mounted.client());
     }
-    let unmounted = unmount::unmount(mounted, signals).await;
+    let unmounted = unmount::unmount(mounted, signals, shutdown.as_mut()).await;
     if let (Some(shutdown), Err(error)) = (&mut shutdown, &unmounted) {
         shutdown.notify_failed(&error.to_string()).await;
     }

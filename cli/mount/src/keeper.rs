@@ -19,9 +19,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep};
 
 use crate::channel::{Command, Failure, Inheritance, Report};
-use crate::config::MountConfig;
+use crate::config::{ClientSettings, MountConfig};
 use crate::process::{Binary, Launcher, WorkerProcess};
-use crate::shutdown::ShutdownSocket;
+use crate::shutdown::{STALL_LIMIT, ShutdownSocket};
 use crate::{background, unmount};
 use crate::{reload, upgrade};
 
@@ -98,6 +98,7 @@ async fn keep(options: &MountConfig) -> anyhow::Result<()> {
             reloads: None,
         },
         call_timeout: options.client.timeout_or_default(),
+        follows_volume_timeout: options.client.timeout == ClientSettings::VOLUME_TIMEOUT,
         is_stopping,
         upgrades: 0,
         next_restart: Instant::now(),
@@ -200,6 +201,8 @@ struct Keeper {
     syncs: UnboundedReceiver<PipeWriter>,
     /// How long calls wait for a worker.
     call_timeout: Option<Duration>,
+    /// The mount has no `--timeout` of its own.
+    follows_volume_timeout: bool,
     is_stopping: bool,
     upgrades: u64,
     next_restart: Instant,
@@ -240,6 +243,12 @@ impl Keeper {
                 report = worker.receive() => report.map(|(report, _)| report),
                 Some(response) = self.syncs.recv() => {
                     worker.send(&Command::Sync, &[response.as_fd()]);
+                    continue;
+                }
+                () = sleep(STALL_LIMIT), if is_saving && self.follows_volume_timeout => {
+                    if let Some(shutdown) = &mut self.inputs.shutdown {
+                        shutdown.dismiss_waiters().await;
+                    }
                     continue;
                 }
             };

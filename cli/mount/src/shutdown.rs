@@ -22,6 +22,8 @@ use tokio::net::{UnixListener, UnixStream};
 const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long [`terminate`] waits for a write-back that makes progress, or for a process that hangs.
 const TERMINATE_LIMIT: Duration = Duration::from_secs(600);
+/// `polyfs umount` waits this long for a write-back without progress. A mount that was told to stop gives up sooner.
+pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(40);
 
 fn address(device: &str) -> std::io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("polyfs-mount-{device}"))
@@ -88,6 +90,16 @@ impl ShutdownSocket {
                     .await;
             }
         }
+    }
+
+    /// Ends the waits for a write-back that has stalled. That goes on without them.
+    pub(crate) async fn dismiss_waiters(&mut self) {
+        let pid = std::process::id();
+        self.notify_failed(&format!(
+            "unmounted, but buffered writes are not saved yet; run `polyfs status` for the cause. Process {pid} saves them when the cluster is back, and discards them if it is stopped"
+        ))
+        .await;
+        self.waiting.clear();
     }
 
     /// Reports that the filesystem is no longer in use, and that the final write-back has started.

@@ -11,14 +11,42 @@ use polyfs_schema::escape::escaped;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_threads::unblock;
 
+use crate::shutdown::{STALL_LIMIT, ShutdownSocket};
+
 /// An unmount that takes longer logs what it is waiting for.
 const QUIET_UNMOUNT: Duration = Duration::from_secs(2);
 /// One message lists this many files.
 const LISTED_MAX: usize = 100;
 
 /// Unmounts and saves all buffered writes. The error names the files that could not be saved.
-pub(crate) async fn unmount(mounted: Mounted, signals: &mut ShutdownSignals) -> anyhow::Result<()> {
-    unmount_with(mounted, async || signals.wait().await, extend_stop_timeout).await
+pub(crate) async fn unmount(
+    mounted: Mounted,
+    signals: &mut ShutdownSignals,
+    mut shutdown: Option<&mut ShutdownSocket>,
+) -> anyhow::Result<()> {
+    let follows_volume = mounted.client().follows_volume_timeout();
+    let (progress, mut advanced) = tokio::sync::watch::channel(());
+    let needs_time = || {
+        extend_stop_timeout();
+        progress.send_replace(());
+    };
+    let mut unmounting = std::pin::pin!(unmount_with(
+        mounted,
+        async || signals.wait().await,
+        needs_time
+    ));
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut unmounting => return result,
+            _ = advanced.changed() => {}
+            () = tokio::time::sleep(STALL_LIMIT), if follows_volume => {
+                if let Some(shutdown) = &mut shutdown {
+                    shutdown.dismiss_waiters().await;
+                }
+            }
+        }
+    }
 }
 
 /// As [`unmount`]. `signalled` waits for another signal to end; `needs_time` is called while write-back goes on.
@@ -38,8 +66,9 @@ pub(crate) async fn unmount_with(
                 if std::mem::take(&mut is_quiet) {
                     warn_waiting(&client, &point);
                 }
-                // With a long timeout this could block a shutdown, so systemd's limit applies.
-                if !waits_long(&client) && !client.unsaved_paths().is_empty() {
+                // With a long timeout this could block a shutdown, so systemd's limit applies once it stalls.
+                let may_end = !waits_long(&client) || client.stalled_for() < 2 * QUIET_UNMOUNT;
+                if may_end && !client.unsaved_paths().is_empty() {
                     needs_time();
                 }
             }

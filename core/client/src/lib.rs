@@ -500,6 +500,16 @@ impl Client {
         self.parts.files.unsaved_paths(&self.parts.metadata)
     }
 
+    /// When write-back, or the queue of deferred changes, last made progress.
+    #[must_use]
+    pub fn last_saved(&self) -> Instant {
+        let deferred = self.parts.deferral.owed_progress();
+        let files = self.parts.files.owed_progress().max(deferred);
+        files
+            .unwrap_or_default()
+            .max(self.parts.files.last_commit())
+    }
+
     /// The path in the volume by which this mount last reached an inode.
     #[must_use]
     pub fn last_path(&self, ino: Ino) -> Vec<u8> {

@@ -218,6 +218,13 @@ impl ClientHandle {
         self.0.inner().lock().client.unsaved_paths()
     }
 
+    /// For how long write-back has made no progress.
+    #[must_use]
+    pub fn stalled_for(&self) -> Duration {
+        let last = self.0.inner().lock().client.last_saved();
+        self.now().since(last)
+    }
+
     /// The paths of files that have lost writes since [`Self::unmount`] was called, relative to the mount point.
     #[must_use]
     pub fn lost_at_unmount(&self) -> Vec<Vec<u8>> {
