@@ -25,7 +25,7 @@ use crate::workloads::Workload;
 pub(crate) const FAULT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(8));
 /// ... and then all is well for so long.
 pub(crate) const CALM: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
-/// How long clients may take to end their last calls: a call has 30 s.
+/// How long clients may take to end their last calls.
 const END_LIMIT: Duration = Duration::from_secs(45);
 
 /// What is to be run.
@@ -200,7 +200,7 @@ fn read_back(
     Ok((workload.finish)(&mut last, &log.noted()))
 }
 
-/// Faults end before a call's deadline: they show as a pause, never as an error.
+/// Calls wait for faults to end: those show as a pause, never as an error.
 fn failed_calls(noted: &Noted, reader: usize) -> Vec<String> {
     let failed = noted.history.events().iter().zip(&noted.timings);
     let failed = failed.filter(|(event, timing)| {

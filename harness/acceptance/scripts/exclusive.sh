@@ -69,7 +69,8 @@ shows '"writer": "127'
 volume list | grep -q 'exclusive to 127'
 fails 1 'mounted for writing on 127' "$polyfs" mount b --volume db --wait 1s
 
-# The only mount keeps its session through an outage, and with it an unlinked file.
+# Under a timeout too, the only mount keeps its session through an outage, and with it an unlinked file.
+volume set db --timeout 30s
 save a/file first
 # A refused writer counts as waiting until the next renewal.
 sleep 3

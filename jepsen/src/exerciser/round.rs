@@ -14,7 +14,7 @@ use super::target::Target;
 use super::trace::{self, FAILURE_MARK, Trace};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Longer than a mount's timeout.
+/// Longer than any failover.
 const HANG_LIMIT: Duration = Duration::from_secs(60);
 /// PolyFS waits for freed space before it refuses a write.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(4);

@@ -156,6 +156,8 @@ impl<'a> Deployment<'a> {
 
     fn mount(&mut self, mount: usize, volume: usize) -> Result<()> {
         let mut arguments = self.mount_arguments(volume);
+        // Incidents outlast this timeout and the session, and writers must stop while a quorum is lost.
+        arguments.push("--timeout=30s".into());
         if self.features.has(Feature::Tokens) {
             let file = self.token_file(&self.volumes[volume].name)?;
             arguments.push(format!("--token-file={file}"));

@@ -149,7 +149,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ),
     scenario(
         "slower-election",
-        "all nodes sync in 5 s, and one dies, under --timeout never",
+        "all nodes sync in 5 s, and one dies, without a timeout",
         Script::Election {
             sync_ms: 5_000,
             has_timeout: false,

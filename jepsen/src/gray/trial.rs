@@ -90,12 +90,16 @@ impl<'a> Trial<'a> {
             cache: Cache::Bypassed,
         };
         let mut cluster = Cluster::start(&plan, &Log::new())?;
-        if let Script::Election {
-            has_timeout: false, ..
-        } = script
-        {
+        // A timeout turns a call that makes no progress into a failure.
+        if !matches!(
+            script,
+            Script::Election {
+                has_timeout: false,
+                ..
+            }
+        ) {
             for mount in 0..MOUNTS {
-                cluster.set_mount_arguments(mount, vec!["--timeout=never".into()]);
+                cluster.set_mount_arguments(mount, vec!["--timeout=30s".into()]);
                 cluster.mount_fresh(mount)?;
             }
         }

@@ -111,6 +111,8 @@ impl Site {
                 format!("--token-file={}", site.file(volume.name())),
                 format!("--cache-dir={}", site.file("cache")),
                 WAIT.into(),
+                // A paused mount is to lose its session.
+                "--timeout=30s".into(),
                 format!("--cache-size={CACHE_BYTES}"),
             ];
             site.cluster.set_mount_arguments(mount, arguments);

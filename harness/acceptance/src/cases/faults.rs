@@ -71,7 +71,7 @@ pub(super) const QUICK: TestCase = TestCase {
 /// Two of three gone.
 pub(super) const MAJORITY: TestCase = TestCase {
     id: "fault-majority",
-    title: "without a quorum calls fail with EIO, status says why, and service resumes by itself",
+    title: "without a quorum calls fail with EIO after their timeout, status says why, and service resumes by itself",
     requires: Requires::Mount,
     packages: PACKAGES,
     limit: Duration::from_secs(400),
@@ -182,7 +182,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3 * TIMEOUT_TARGET.as_secs());
 
 fn majority(context: &Context) -> Result<Measurement> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
-    let mount = cluster.mount("m1")?;
+    let mount = cluster.mount_with("m1", &["--timeout", "30s"])?;
     write_synced(&mount.point.join("before"), 1)?;
     cluster.kill(0)?;
     cluster.kill(1)?;
