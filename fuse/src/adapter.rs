@@ -594,14 +594,7 @@ impl Filesystem for Adapter {
         let Some(reply) = self.readers.park_if_requested(request.pid(), reply) else {
             return;
         };
-        let client = self.cx.client.clone();
-        self.cx
-            .call(request, Call::StatFs, move |outcome| match outcome {
-                Ok(Reply::Stats(stats)) => {
-                    crate::handlers::space::statfs(reply, stats, client.volume_stats())
-                }
-                other => reply.error(failure(other)),
-            });
+        crate::handlers::space::statfs(&self.cx, request.into(), reply);
     }
 
     fn setxattr(

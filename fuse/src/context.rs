@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use fuser::{ReplyEmpty, Request};
+use fuser::{FileAttr, ReplyEmpty, Request};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -19,9 +19,11 @@ use crate::caches::old_names::OldNames;
 use crate::caches::page_cache::PageCache;
 use crate::caches::placeholders::Placeholders;
 use crate::caches::recent_lookups::RecentLookups;
+use crate::calls::last_known::LastKnown;
 use crate::calls::requests::Requests;
 use crate::calls::syncfs::MountSync;
 use crate::events::{Events, script};
+use crate::handlers::{root_attr, space};
 use crate::locking::locks::Locks;
 use crate::notify::invalidator::Invalidator;
 use crate::process::caller::Caller;
@@ -52,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) old_names: Arc<OldNames>,
     pub(crate) recent_lookups: Arc<RecentLookups>,
     pub(crate) placeholders: Arc<Placeholders>,
+    pub(crate) space: Arc<LastKnown<space::Space>>,
+    pub(crate) root_attr: Arc<LastKnown<FileAttr>>,
     features: OnceLock<Features>,
 }
 
@@ -86,6 +90,8 @@ impl Context {
             old_names: Arc::default(),
             recent_lookups: Arc::default(),
             placeholders: Arc::default(),
+            space: space::last_known(client),
+            root_attr: LastKnown::new(root_attr::UNKNOWN),
             features: OnceLock::new(),
         }))
     }

@@ -1,7 +1,7 @@
 //! Signals that end a waiting call.
 //!
 //! A local disk never returns EINTR, so a handled signal ends only a lock wait. The exception is a request to stop, which
-//! also ends a call that is stuck in an outage.
+//! also ends a query that is stuck in an outage. Only a caller that is dying or impatient gives up a sync or a change.
 //!
 //! `Interrupted` means that the call is safe to repeat. A mutation that may already have taken effect is *abandoned* instead:
 //! its caller gets `Io`, as after a timeout, and it runs on in the background. Later calls on the same inode or directory
@@ -21,9 +21,11 @@ use crate::port::CallId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Query,
+    Sync,
     /// Changes nothing until it has found its inode.
     TruncatingOpen,
     Mutation,
+    Close,
     Lock {
         wait: bool,
     },
@@ -164,11 +166,11 @@ fn classify(call: &Call) -> Option<(Kind, [Option<Subject>; 2])> {
         Call::Read { .. }
         | Call::Revalidate { .. }
         | Call::Seek { .. }
-        | Call::Sync { .. }
         | Call::OpenDir { .. }
         | Call::ReadLink { .. }
         | Call::StatFs
         | Call::TestLock { .. } => (Kind::Query, [None; 2]),
+        Call::Sync { .. } => (Kind::Sync, [None; 2]),
         Call::Open { ino, flags } if flags.truncate => (Kind::TruncatingOpen, [inode(ino), None]),
         Call::Lookup { dir: ino, .. }
         | Call::GetAttr { ino }
@@ -176,8 +178,9 @@ fn classify(call: &Call) -> Option<(Kind, [Option<Subject>; 2])> {
         | Call::ReadDir { ino, .. }
         | Call::GetXattr { ino, .. }
         | Call::ListXattr { ino } => (Kind::Query, [inode(ino), None]),
+        Call::Write { .. } => (Kind::Mutation, [None; 2]),
         // Programs take EINTR from close(2) for success.
-        Call::Write { .. } | Call::Flush { .. } => (Kind::Mutation, [None; 2]),
+        Call::Flush { .. } => (Kind::Close, [None; 2]),
         Call::SetAttr { ino, .. }
         | Call::Allocate { ino, .. }
         | Call::SetXattr { ino, .. }

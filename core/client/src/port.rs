@@ -197,8 +197,10 @@ pub enum Signal {
     Handled,
     /// The caller cannot be inspected. As `Handled`: the kernel reports a timer and a kill alike.
     Unknown,
-    /// A handled request to stop (SIGINT, SIGTERM). In an outage it ends any call.
+    /// A handled request to stop (SIGINT, SIGTERM). In an outage it also ends a query, but no sync or change.
     Terminate,
+    /// The caller must not wait out an outage, as when it is exiting. Once that is longer than a failover, it ends any call.
+    Impatient,
     /// The caller dies when the call returns. It ends any call.
     Fatal,
 }

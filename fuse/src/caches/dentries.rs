@@ -89,7 +89,7 @@ impl Dentries {
     }
 
     /// The directory that the kernel takes to be at a name, as far as it was told.
-    fn at(&self, dir: INodeNo, name: &OsStr) -> Option<INodeNo> {
+    pub(crate) fn at(&self, dir: INodeNo, name: &OsStr) -> Option<INodeNo> {
         let tree = self.0.lock();
         let directory = tree.directories.get(&(dir.0, name.to_owned()));
         directory.copied().map(INodeNo)

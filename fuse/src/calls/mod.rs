@@ -2,5 +2,6 @@
 
 pub(crate) mod activity;
 pub(crate) mod fill;
+pub(crate) mod last_known;
 pub(crate) mod requests;
 pub(crate) mod syncfs;

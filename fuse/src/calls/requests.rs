@@ -1,9 +1,11 @@
 //! Kernel requests in progress, and the client call that each one waits for.
 //!
 //! Reports a waiting caller's signals to the client, which decides whether they end the call. The kernel sends no INTERRUPT
-//! for read-ahead, for direct I/O or for an exiting process, so a timer checks on those callers.
+//! for read-ahead, for direct I/O or for an exiting process, so a timer checks on those callers. It also ends the calls of
+//! host tools, and of callers that this mount cannot see.
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,14 +17,15 @@ use polyfs_client::port::{CallId, Signal};
 use polyfs_collections::SortedMap;
 use polyfs_driver::{ClientHandle, CrashJournal as _, Done, SnapshotDir};
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::INTERRUPT_AFTER;
+use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_AFTER};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
-use polyfs_schema::volume::Setting;
+use polyfs_schema::volume::{MountTimeout, Setting};
 
 use crate::calls::activity::Activity;
 use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
+use crate::process::host_tools::HostTool;
 use crate::process::replayers::{self, Replayers};
 use crate::process::signals::StopSignals;
 use crate::process::{privileges, signals};
@@ -36,6 +39,9 @@ use crate::trace::tracer::Tracer;
 /// The snapshots' sessions are left to expire if closing them takes longer.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
+/// The least that `df` waits. It gets the last figures well before that, where there are any.
+const MONITOR_WAIT: Duration = Duration::from_secs(5);
+const CLOSERS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -58,6 +64,8 @@ struct Waiting {
     is_lock_wait: bool,
     /// An upgrade has ended this lock wait, which is to be repeated.
     withdrawn: bool,
+    /// It was reported as [`Signal::Impatient`].
+    is_impatient: bool,
 }
 
 impl Waiting {
@@ -75,13 +83,34 @@ impl Waiting {
         match (signals::pending(self.tid, stops), self.kind) {
             (Signal::Fatal, _) => Signal::Fatal,
             // No signal can reach it any more.
-            (_, Kind::Close) if signals::is_exiting(self.tid) => Signal::Terminate,
+            (_, Kind::Close) if signals::is_exiting(self.tid) => Signal::Impatient,
             // An error in a page fault would raise SIGBUS.
             (Signal::Terminate, Kind::Read) if signals::is_reading(self.tid) => Signal::Terminate,
+            (Signal::Terminate, Kind::Other)
+                if self.interrupted && !signals::is_querying(self.tid) =>
+            {
+                Signal::Handled
+            }
             (signal, Kind::Write | Kind::Close | Kind::Sync | Kind::Other) if self.interrupted => {
                 signal
             }
             _ => Signal::Routine,
+        }
+    }
+
+    /// Whether a caller that is not dying has waited as long as it may, on a mount without a timeout.
+    fn is_overdue(&self, waited: Duration, is_default: bool) -> bool {
+        if self.is_lock_wait || waited < MONITOR_WAIT {
+            return false;
+        }
+        let is_long = waited >= CALL_DEADLINE;
+        match HostTool::of(self.tid) {
+            Some(tool) => tool == HostTool::Monitor || is_long,
+            // An invisible caller may have been killed, or be exiting.
+            None => {
+                let may_be_dying = self.interrupted || self.kind == Kind::Close;
+                is_long && is_default && may_be_dying && signals::status(self.tid).is_none()
+            }
         }
     }
 }
@@ -94,6 +123,8 @@ pub(crate) struct Requests {
     snapshots: Arc<SnapshotDir>,
     waiting: Mutex<SortedMap<RequestId, Waiting>>,
     is_check_scheduled: AtomicBool,
+    /// The latest threads whose close was given up. An exit goes on to close other files.
+    closers: Mutex<VecDeque<u32>>,
     /// Set in a worker.
     files: OnceLock<Arc<OpenFiles>>,
     /// Holds the inodes of `.snapshots` in a mount without a keeper.
@@ -116,6 +147,7 @@ impl Requests {
             unkept_files: OpenFiles::load(&journal::create()?, 0)?,
             waiting: Mutex::default(),
             is_check_scheduled: AtomicBool::new(false),
+            closers: Mutex::default(),
             files: OnceLock::new(),
             held: Mutex::default(),
             activity: Activity::default(),
@@ -329,9 +361,10 @@ impl Requests {
             interrupted: false,
             is_lock_wait,
             withdrawn: false,
+            is_impatient: false,
         };
         self.waiting.lock().insert(caller.request, waiting);
-        if kind != Kind::Other {
+        if !is_lock_wait {
             self.schedule_check();
         }
         let (requests, finished) = (Arc::clone(self), Arc::clone(&traced));
@@ -349,6 +382,11 @@ impl Requests {
                 requests.fill.on_error(error);
             }
             done(match outcome {
+                Err(FsError::Interrupted | FsError::Io)
+                    if waiting.as_ref().is_some_and(|it| it.is_impatient) =>
+                {
+                    Err(requests.tracer.fail(&finished, Cause::Impatient))
+                }
                 Err(FsError::Interrupted)
                     if !waiting.as_ref().is_some_and(Waiting::accepts_eintr) =>
                 {
@@ -373,6 +411,9 @@ impl Requests {
             // The entry may already belong to the request's next call, whose ID is higher.
             waiting.call = waiting.call.max(Some(id));
         }
+        if kind == Kind::Close {
+            self.hurry_exit(caller);
+        }
     }
 
     /// The kernel sent INTERRUPT for a request.
@@ -390,14 +431,48 @@ impl Requests {
             waiting.clone()
         });
         if let Some(waiting) = waiting {
-            self.report(&waiting);
+            self.report(request, &waiting);
         }
     }
 
-    fn report(&self, waiting: &Waiting) {
-        if let Some(call) = waiting.call {
-            self.snapshots
-                .interrupt(call, waiting.signal(self.stop_signals()));
+    fn report(&self, request: RequestId, waiting: &Waiting) {
+        let Some(call) = waiting.call else {
+            return;
+        };
+        let waited = self.client.now().since(waiting.traced.since);
+        let is_default = self.client.follows_volume_timeout()
+            && self.client.volume_settings().timeout() == MountTimeout::DEFAULT;
+        let is_overdue = self.client.timeout().is_none() && waiting.is_overdue(waited, is_default);
+        // The kernel reports the signals of these callers.
+        if waiting.kind == Kind::Other && !waiting.interrupted && !is_overdue {
+            return;
+        }
+        let signal = match waiting.signal(self.stop_signals()) {
+            Signal::Fatal => Signal::Fatal,
+            _ if is_overdue => Signal::Impatient,
+            signal => signal,
+        };
+        if let Some(entry) = self.waiting.lock().get_mut(&request) {
+            entry.is_impatient = signal == Signal::Impatient;
+        }
+        if waiting.kind == Kind::Close && matches!(signal, Signal::Fatal | Signal::Impatient) {
+            let mut closers = self.closers.lock();
+            closers.retain(|tid| *tid != waiting.tid);
+            closers.push_front(waiting.tid);
+            closers.truncate(CLOSERS_MAX);
+        }
+        self.snapshots.interrupt(call, signal);
+    }
+
+    /// Checks on a close at once if its thread has been exiting, since the timer would take a second for each file.
+    fn hurry_exit(self: &Arc<Self>, caller: Caller) {
+        if !self.closers.lock().contains(&caller.tid) {
+            return;
+        }
+        let waiting = self.waiting.lock().get(&caller.request).cloned();
+        if let Some(waiting) = waiting {
+            let this = Arc::clone(self);
+            polyfs_threads::SHARED.run(Box::new(move || this.report(caller.request, &waiting)));
         }
     }
 
@@ -418,10 +493,14 @@ impl Requests {
     }
 
     /// The callers that the kernel may not interrupt.
-    fn watched_callers(&self) -> Vec<Waiting> {
-        let mut all: Vec<Waiting> = self.waiting.lock().values().cloned().collect();
-        all.retain(|waiting| waiting.kind != Kind::Other && !waiting.interrupted);
-        all
+    fn watched_callers(&self) -> Vec<(RequestId, Waiting)> {
+        let all = self.waiting.lock();
+        let watched = all
+            .iter()
+            .filter(|(_, it)| !it.is_lock_wait && !it.interrupted);
+        watched
+            .map(|(request, it)| (*request, it.clone()))
+            .collect()
     }
 
     /// Reports their signals from another thread, because reading a process's files in /proc can block.
@@ -432,8 +511,8 @@ impl Requests {
             return;
         }
         polyfs_threads::SHARED.run(Box::new(move || {
-            for waiting in self.watched_callers() {
-                self.report(&waiting);
+            for (request, waiting) in self.watched_callers() {
+                self.report(request, &waiting);
             }
             self.is_check_scheduled.store(false, Ordering::SeqCst);
             self.schedule_check();

@@ -11,7 +11,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Reply};
 
 use crate::context::Context;
-use crate::handlers::export;
+use crate::handlers::{export, root_attr};
 use crate::process::caller::Caller;
 use crate::process::{privileges, proc_files, signals};
 use crate::protocol::convert::UNCACHED;
@@ -51,6 +51,9 @@ pub(crate) fn get(
     cx.known.named(number);
     cx.acls.forgotten(number);
     cx.dirs.names.confirm(tid);
+    if number == INodeNo::ROOT && handle.is_none() {
+        return root_attr::get(cx, caller, reply);
+    }
     let (call, purpose, report): (_, _, fn(u64) -> Report) = match handle {
         None => (Call::GetAttr { ino }, AttrRequest::Stat, Report::Stat),
         Some(handle) => (

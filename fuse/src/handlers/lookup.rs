@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use fuser::{Generation, INodeNo, ReplyEntry};
+use fuser::{Errno, Generation, INodeNo, ReplyEntry};
 use polyfs_client::kernel_cache::{AttrRequest, names};
 use polyfs_page_cache::Report;
 use polyfs_schema::acl::AclKind;
@@ -19,6 +19,7 @@ use crate::caches::dentries::Place;
 use crate::context::Context;
 use crate::handlers::attributes::hide_own_writes;
 use crate::handlers::{replays, snapshots};
+use crate::mount::users;
 use crate::process::caller::Caller;
 use crate::process::new_names;
 use crate::protocol::convert::UNCACHED;
@@ -65,6 +66,9 @@ pub(crate) fn lookup(
             Err(FsError::Io) if this.requests.replayers.is_own(tid) => {
                 reply.error(replays::UNAVAILABLE)
             }
+            Err(FsError::Io) => fail(&this, tid, place, reply),
+            // The kernel keeps the name.
+            Err(FsError::Interrupted) => reply.error(Errno::EINTR),
             other => {
                 this.dentries.shown_none(tid, place);
                 reply.error(failure(other));
@@ -129,6 +133,23 @@ fn noted(cx: &Context, tid: u32, place: Place, outcome: Outcome) -> Outcome {
         None => cx.recent_lookups.missed(tid),
     }
     outcome
+}
+
+/// After EIO, Linux 6.12 and earlier drop the name and detach every mount on or below it, in all namespaces.
+fn fail(cx: &Context, tid: u32, place: Place, reply: ReplyEntry) {
+    if cx.dentries.at(place.0, &place.1).is_some() {
+        return reply.error(replays::UNAVAILABLE);
+    }
+    let (dentries, step) = (Arc::clone(&cx.dentries), cx.requests.activity.begin());
+    polyfs_threads::SHARED.run(Box::new(move || {
+        if users::names_above_nested_mounts().contains(&place.1) {
+            reply.error(replays::UNAVAILABLE);
+        } else {
+            dentries.shown_none(tid, place);
+            reply.error(Errno::EIO);
+        }
+        drop(step);
+    }));
 }
 
 fn found_file(cx: &Arc<Context>, caller: Caller, attr: Attr, reply: ReplyEntry) {

@@ -12,6 +12,7 @@ pub(crate) mod names;
 pub(crate) mod opens;
 pub(crate) mod reads;
 pub(crate) mod replays;
+pub(crate) mod root_attr;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod writes;

@@ -4,6 +4,7 @@
 //! elsewhere. Owns which of them do. Reads /proc alone, and passes over what this user may not read there.
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -88,6 +89,25 @@ pub(crate) fn mounts_besides(path: &Path) -> Option<String> {
     let leaving = table::mount_at(path)?;
     let namespaces = namespaces();
     named(staying(&namespaces, &leaving).into_iter())
+}
+
+/// The names in PolyFS mounts that lead to another mount, in any namespace.
+pub(crate) fn names_above_nested_mounts() -> BTreeSet<OsString> {
+    let namespaces = namespaces();
+    let names = namespaces
+        .iter()
+        .flat_map(|it| names_above_nested(&it.mounts));
+    names.map(OsStr::to_owned).collect()
+}
+
+fn names_above_nested(mounts: &[Mount]) -> impl Iterator<Item = &OsStr> {
+    let ours = mounts.iter().filter(|mount| mount.is_ours());
+    ours.flat_map(|outer| {
+        let nested = mounts.iter().filter(|inner| inner.parent == outer.id);
+        let below = nested.filter_map(|inner| inner.point.strip_prefix(&outer.point).ok());
+        // A bind mount's root may be a subdirectory, which other namespaces look up.
+        below.flat_map(|path| outer.root.iter().chain(path))
+    })
 }
 
 /// A mount, and whose it is.

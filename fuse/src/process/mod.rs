@@ -1,6 +1,7 @@
 //! The processes that call into a mount, as the kernel and procfs show them.
 
 pub(crate) mod caller;
+pub(crate) mod host_tools;
 pub(crate) mod new_names;
 pub(crate) mod preempted;
 pub(crate) mod privileges;

@@ -33,6 +33,36 @@ const READS: [libc::c_long; 8] = [
     libc::SYS_copy_file_range,
 ];
 
+/// System calls that change nothing.
+const QUERIES: &[libc::c_long] = &[
+    libc::SYS_chdir,
+    libc::SYS_faccessat,
+    libc::SYS_faccessat2,
+    libc::SYS_fgetxattr,
+    libc::SYS_fstat,
+    libc::SYS_getdents64,
+    libc::SYS_getxattr,
+    libc::SYS_lgetxattr,
+    libc::SYS_listxattr,
+    libc::SYS_llistxattr,
+    libc::SYS_newfstatat,
+    libc::SYS_pread64,
+    libc::SYS_preadv,
+    libc::SYS_preadv2,
+    libc::SYS_read,
+    libc::SYS_readlinkat,
+    libc::SYS_readv,
+    libc::SYS_statx,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_access,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_lstat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_readlink,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_stat,
+];
+
 const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
@@ -60,6 +90,20 @@ pub(crate) fn status(tid: u32) -> Option<Status> {
 /// Whether a thread is in read(2) or a similar call, rather than in a page fault.
 pub(crate) fn is_reading(tid: u32) -> bool {
     is_in(tid, &READS)
+}
+
+/// Whether a thread's system call changes nothing. The lookups of a rename are queries too, but not its system call.
+pub(crate) fn is_querying(tid: u32) -> bool {
+    const CHANGES: u64 = (libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC) as u64;
+    let call = read(tid, "syscall");
+    let Some(Syscall::Blocked {
+        argument_registers, ..
+    }) = call
+    else {
+        return false;
+    };
+    (is_one_of(call, &[libc::SYS_openat]) && argument_registers[2] & CHANGES == 0)
+        || is_one_of(call, QUERIES)
 }
 
 /// Whether a thread is in fsync(2) or a similar call, rather than at the end of a synchronous write.

@@ -18,7 +18,7 @@ const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct TracedCall {
     pub(super) tid: u32,
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
     pub(super) operation: Operation,
     /// Set when the mount's client accepts the call.
     pub(crate) id: OnceLock<CallId>,

@@ -11,6 +11,8 @@ pub(crate) enum Cause {
     FillInterrupted,
     #[error("writes were lost during the sync; earlier messages name the files")]
     LostDuringSync,
+    #[error("the caller does not wait out an outage; run `polyfs status`")]
+    Impatient,
     /// Snapshots have clients of their own, whose driver logs the cause.
     #[error("a snapshot could not be read; the previous message has the cause")]
     Snapshot,
@@ -22,6 +24,7 @@ impl Cause {
             Self::Client(cause) => cause.code(),
             Self::FillInterrupted => "fill-interrupted",
             Self::LostDuringSync => "writes-lost",
+            Self::Impatient => "timed-out",
             Self::Snapshot => "snapshot",
         }
     }

@@ -1,5 +1,6 @@
 //! The descriptors that keep a mount alive, and what a keeper can do with them while it has no worker.
 
+use std::cell::LazyCell;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -145,11 +146,12 @@ impl Connection {
     pub fn fail_requests(&self) -> io::Result<()> {
         let mut queue = self.open_queue(libc::O_NONBLOCK)?;
         let mut buffer = vec![0; REQUEST_BYTES_MAX];
+        let kept: LazyCell<_> = LazyCell::new(crate::mount::users::names_above_nested_mounts);
         for _ in 0..FAILURES_MAX {
             let Ok(len) = queue.read(&mut buffer) else {
                 break;
             };
-            if let Some(reply) = wire::failure(&buffer[..len]) {
+            if let Some(reply) = wire::failure(&buffer[..len], &kept) {
                 tracing::warn!(
                     cause = "no-worker",
                     "call failed with EIO: the mount's worker crashed, and no other has started yet"
@@ -194,7 +196,8 @@ impl Connection {
                 Some(wire::DESTROY) => {}
                 _ => continue,
             }
-            let _ = queue.write_all(&wire::failure(&buffer[..len]).unwrap_or_default());
+            let kept: LazyCell<_> = LazyCell::new(crate::mount::users::names_above_nested_mounts);
+            let _ = queue.write_all(&wire::failure(&buffer[..len], &kept).unwrap_or_default());
         }
         // It fails only if the connection has ended.
         let _ = queue.write(&wire::resend());

@@ -2,8 +2,14 @@
 
 #![expect(clippy::host_endian_bytes, reason = "FUSE uses the host's byte order")]
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+
 use crate::saved::record::{LockWait, Protocol};
 
+const LOOKUP: u32 = 1;
 const FORGET: u32 = 2;
 const STATFS: u32 = 17;
 const INIT: u32 = 26;
@@ -81,12 +87,18 @@ pub(super) fn opcode(request: &[u8]) -> Option<u32> {
     word_at(request, 4)
 }
 
-/// The reply EIO, if the request takes a reply.
-pub(super) fn failure(request: &[u8]) -> Option<Vec<u8>> {
-    if matches!(opcode(request)?, FORGET | BATCH_FORGET | INTERRUPT) {
-        return None;
-    }
-    let head = words(&[REPLY_HEADER_BYTES, (-libc::EIO).cast_unsigned()]);
+/// The reply EIO, if the request takes a reply. The LOOKUP of a name in `kept` gets ENOMEM, which detaches no mount.
+pub(super) fn failure(request: &[u8], kept: &LazyCell<BTreeSet<OsString>>) -> Option<Vec<u8>> {
+    let name = request
+        .get(REQUEST_HEADER_BYTES..)?
+        .split(|it| *it == 0)
+        .next()?;
+    let errno = match opcode(request)? {
+        FORGET | BATCH_FORGET | INTERRUPT => return None,
+        LOOKUP if kept.contains(OsStr::from_bytes(name)) => libc::ENOMEM,
+        _ => libc::EIO,
+    };
+    let head = words(&[REPLY_HEADER_BYTES, (-errno).cast_unsigned()]);
     Some([&head[..], request.get(8..16)?].concat())
 }
 
@@ -106,6 +118,12 @@ mod tests {
 
     #[test]
     fn only_requests_that_take_a_reply_are_failed() {
+        let kept: LazyCell<_> = LazyCell::new(|| BTreeSet::from([OsString::from("uploads")]));
+        let failure = |request: &[u8]| failure(request, &kept);
+        for (name, errno) in [(b"uploads\0", libc::ENOMEM), (b"another\0", libc::EIO)] {
+            let reply = failure(&request(LOOKUP, 40, ROOT, 7, name)).unwrap();
+            assert_eq!(word_at(&reply, 4).unwrap().cast_signed(), -errno);
+        }
         let reply = failure(&request(STATFS, 42, ROOT, 7, &[])).unwrap();
         assert_eq!(word_at(&reply, 4).unwrap().cast_signed(), -libc::EIO);
         assert_eq!(reply[8..], 42_u64.to_ne_bytes());

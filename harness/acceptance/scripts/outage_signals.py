@@ -18,8 +18,8 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 
 FORK = multiprocessing.get_context("fork")
-# Well below the 30 s after which a call fails without any signal.
-LIMIT = 18
+# An exit waits for 10 s of the outage.
+LIMIT = 25
 Action = Callable[[Path, int], object]
 
 
@@ -46,15 +46,23 @@ ACTIONS: dict[str, Action] = {
     "close": lambda _, fd: os.close(fd),
     "exit": lambda *_: time.sleep(60),
 }
-# SIGINT is handled by a function that exits, SIGALRM by one that returns, after which Python repeats the call.
+# SIGINT is handled by a function that exits after a query. SIGALRM is handled by one that returns.
 CASES = [(name, number) for name in ACTIONS for number in (signal.SIGKILL, signal.SIGINT)]
 CASES += [("append", signal.SIGALRM), ("stat", signal.SIGURG)]
 SURVIVED = (signal.SIGALRM, signal.SIGURG)
+# A handled signal ends none of these. They are listed with the content that they leave.
+CHANGES = {"open": b"", "append": b"data+", "truncate": b"data", "mkdir": b"data", "close": b"data"}
 BARRIER = FORK.Barrier(len(CASES) + 1, timeout=60)
 
 
+def survives(name: str, number: int) -> bool:
+    return number in SURVIVED or (number == signal.SIGINT and name in CHANGES)
+
+
 def child(name: str, path: Path) -> None:
-    signal.signal(signal.SIGINT, lambda *_: os._exit(0))
+    # The kernel locks the directory for a change of its names.
+    path.parent.mkdir()
+    signal.signal(signal.SIGINT, lambda *_: None if name in CHANGES else os._exit(0))
     for number in SURVIVED:
         signal.signal(number, lambda *_: None)
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
@@ -75,13 +83,15 @@ def interrupt_all(children: list[BaseProcess]) -> None:
         assert process.pid and process.is_alive(), f"{process.name} did not wait"
         os.kill(process.pid, number)
     began = time.monotonic()
-    for (_, number), process in sorted(zip(CASES, children), key=lambda case: -case[0][1]):
-        if number not in SURVIVED:
+    for case, process in sorted(zip(CASES, children), key=lambda case: -case[0][1]):
+        if not survives(*case):
             while process.is_alive():
                 assert time.monotonic() - began < LIMIT, f"{process.name} still waits"
                 time.sleep(0.05)
             print(f"ok {process.name} ended within {time.monotonic() - began:.1f} s", flush=True)
     time.sleep(max(0, began + 7 - time.monotonic()))  # long enough for SIGALRM to interrupt
+    for case, process in zip(CASES, children):
+        assert process.is_alive() == survives(*case), f"{process.name} has stopped waiting"
 
 
 def main() -> None:
@@ -91,7 +101,7 @@ def main() -> None:
     children: list[BaseProcess] = []
     for name, number in CASES:
         label = f"{name}-{number.name}"
-        children.append(FORK.Process(target=child, name=label, args=(name, here / label), daemon=True))
+        children.append(FORK.Process(target=child, name=label, args=(name, here / label / "file"), daemon=True))
         children[-1].start()
     BARRIER.wait()
     try:
@@ -103,12 +113,13 @@ def main() -> None:
             os.kill(pid, signal.SIGCONT)
     for (name, number), process in zip(CASES, children):
         process.join()
-        assert number not in SURVIVED or process.exitcode == 0, f"{process.name} failed"
-        with open(there / process.name, "r+b") as file:
+        assert not survives(name, number) or process.exitcode == 0, f"{process.name} failed"
+        with open(there / process.name / "file", "r+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             fcntl.lockf(file, fcntl.LOCK_EX)
             content = file.read()
-        assert content == (b"data+" if (name, number) == ("append", signal.SIGALRM) else b"data"), (process.name, content)
+        expected = CHANGES.get(name, b"data") if survives(name, number) else b"data"
+        assert content == expected, (process.name, content)
     shutil.rmtree(here)
     print("all done")
 

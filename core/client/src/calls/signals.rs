@@ -1,7 +1,7 @@
 //! Interrupts or abandons a call whose caller has a signal pending, by the rules in [`crate::interrupts`].
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{INTERRUPT_AFTER, INTERRUPT_OUTAGE_TERMINATE};
+use polyfs_schema::limits::{INTERRUPT_AFTER, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::vfs::Reply;
 
 use super::{completion, dispatch, locking, runner};
@@ -26,7 +26,7 @@ pub(crate) fn interrupt(parts: &mut Parts, id: CallId, signal: Signal) {
     {
         return;
     }
-    if call.kind == Kind::Mutation {
+    if matches!(call.kind, Kind::Mutation | Kind::Close) {
         // Ends a rename that is still waiting for write-back.
         runner::cancel(parts, id);
         if parts.interrupts.pending(id).is_none() {
@@ -34,7 +34,7 @@ pub(crate) fn interrupt(parts: &mut Parts, id: CallId, signal: Signal) {
         }
     }
     match call.kind {
-        Kind::Query => abandon_query(parts, id),
+        Kind::Query | Kind::Sync => abandon_query(parts, id),
         Kind::TruncatingOpen if parts.tasks.serves(id) => abandon_query(parts, id),
         Kind::Unlock => abandon_lock_call(parts, id, &call, FsError::Interrupted),
         // Undoing a late grant would also drop what the owner held in that range before.
@@ -43,33 +43,34 @@ pub(crate) fn interrupt(parts: &mut Parts, id: CallId, signal: Signal) {
             runner::cancel(parts, id);
         }
         // The program carries on after its handler, so it needs the real outcome.
-        Kind::Lock { .. } if matches!(signal, Signal::Handled | Signal::Unknown) => {}
+        Kind::Lock { .. } if !matches!(signal, Signal::Fatal | Signal::Impatient) => {}
         Kind::Lock { .. } => abandon_lock_call(parts, id, &call, FsError::Io),
-        Kind::TruncatingOpen | Kind::Mutation => abandon_mutation(parts, id, &call),
+        Kind::TruncatingOpen | Kind::Mutation | Kind::Close => abandon_mutation(parts, id, &call),
     }
 }
 
 fn is_stuck(parts: &Parts, call: &Pending, signal: Signal) -> bool {
     let now = parts.env.now.mono;
     let waited = now.since(call.since);
+    let is_in_outage =
+        |span| (parts.requests).is_in_outage(&parts.regions, &parts.session, &parts.env, span);
     match signal {
+        // An exit closes its files one by one, and each wait would add to it.
+        Signal::Fatal if call.kind == Kind::Close && is_in_outage(INTERRUPT_AFTER) => true,
+        Signal::Impatient if call.kind == Kind::Close => is_in_outage(INTERRUPT_OUTAGE_EXIT),
         _ if waited < INTERRUPT_AFTER => false,
         Signal::Routine => false,
         Signal::Fatal => true,
+        Signal::Impatient => is_in_outage(INTERRUPT_OUTAGE_EXIT),
         // It may be waiting for a crashed holder's session to expire, which is no outage.
         Signal::Handled | Signal::Unknown | Signal::Terminate
             if call.kind == (Kind::Lock { wait: true }) =>
         {
             waited >= INTERRUPT_OUTAGE_TERMINATE
         }
-        Signal::Terminate => parts.requests.is_in_outage(
-            &parts.regions,
-            &parts.session,
-            &parts.env,
-            INTERRUPT_OUTAGE_TERMINATE,
-        ),
-        // Programs take EINTR from fsync for a failed disk.
-        Signal::Handled | Signal::Unknown => false,
+        Signal::Terminate if call.kind == Kind::Query => is_in_outage(INTERRUPT_OUTAGE_TERMINATE),
+        // Programs take EINTR from fsync for a failed disk, and an abandoned change may still take effect.
+        Signal::Handled | Signal::Unknown | Signal::Terminate => false,
     }
 }
 

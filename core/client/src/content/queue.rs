@@ -5,12 +5,13 @@
 use core::time::Duration;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_TERMINATE};
+use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataReply, LeaseKind, LeaseSerial, MetaOp, RecallKind, Refusal,
 };
+use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, Reply};
 
 use super::context::ContentContext;
@@ -28,6 +29,8 @@ use crate::timers::Wake;
 
 /// A lease is returned after being idle this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// Mapped pages that wait are checked for an outage at multiples of this, so that they share their wake-ups.
+const STUCK_PAGES_CHECK_NANOS: u64 = 1_000_000_000;
 
 /// Adds a call to its file's queue.
 pub(super) fn enqueue(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
@@ -208,6 +211,10 @@ fn accept_stuck_pages(cx: &mut ContentContext<'_>, ino: Ino) {
         else {
             return;
         };
+        let now = cx.env.now.mono;
+        let next_check =
+            Instant(now.0.next_multiple_of(STUCK_PAGES_CHECK_NANOS) + STUCK_PAGES_CHECK_NANOS);
+        cx.env.timers.set(next_check, Wake::File(ino));
         if !(cx.requests).is_in_outage(cx.regions, cx.session, cx.env, INTERRUPT_OUTAGE_TERMINATE) {
             return;
         }
@@ -225,7 +232,18 @@ pub(super) fn buffer_without_lease(
     ino: Ino,
     call: &ContentCall,
 ) -> bool {
-    cx.files.file(ino).owns_mapped_pages() && matches!(try_start(cx, ino, call), Started::Yes)
+    let (now, file) = (cx.env.now.mono, cx.files.file(ino));
+    // A shared lease too proves which content the pages are based on. While it is valid, a recall expects no dirty data.
+    let last = file.lease.held.or(file.lease.lapsed);
+    let has_expired = last.is_some_and(|it| it.until <= now) && file.lease.recall.is_none();
+    let is_known = file.owns_mapped_pages() || has_expired && is_in_long_outage(cx);
+    is_known && matches!(try_start(cx, ino, call), Started::Yes)
+}
+
+/// Whether an outage has outlasted an exit's patience, on a mount whose calls go on waiting.
+pub(super) fn is_in_long_outage(cx: &ContentContext<'_>) -> bool {
+    cx.env.deadlines.timeout() > CALL_DEADLINE
+        && (cx.requests).is_in_outage(cx.regions, cx.session, cx.env, INTERRUPT_OUTAGE_EXIT)
 }
 
 /// Commits all earlier writes, with an approximate mtime unless `data_only`, then replies to the waiter.

@@ -17,7 +17,7 @@ use super::job::Finish;
 use super::plan::{Plan, Step};
 use super::queued::ContentCall;
 use super::tail::TailUse;
-use super::{commit, lease, pages, plan, replies};
+use super::{commit, lease, pages, plan, queue, replies};
 use crate::env::Env;
 use crate::notices::LossCause;
 use crate::requests::table::Requests;
@@ -29,6 +29,8 @@ const WRITE_BACK_SOON: usize = 8 << 20;
 const RESERVE_PART: usize = 16;
 /// A file may use a reserve up to the buffer divided by this: 512 KiB.
 const FILE_PART: usize = 128;
+/// In a long outage, mapped pages may fill this many times the buffer: 256 MiB.
+const STUCK_PAGES_BUFFERS: usize = 4;
 
 /// The result of trying to start a queued call.
 pub(super) enum Started {
@@ -59,7 +61,9 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
         cx.env.now.mono,
         cx.env.now.wall.or_seen(cx.metadata.hints.latest_time()),
     );
-    if !has_buffer_space(cx.files, cx.requests, cx.env, ino, data.len(), *mapped) {
+    if !(has_buffer_space(cx.files, cx.requests, cx.env, ino, data.len(), *mapped)
+        || *mapped && has_space_for_stuck_pages(cx))
+    {
         cx.files.stalled.insert(ino);
         write_back_all(cx, ino);
         return Started::Waits;
@@ -155,6 +159,12 @@ fn has_buffer_space(
     files.dirty_bytes == 0
         || files.dirty_bytes + bytes <= limit
         || fits_reserve(files, env, ino, bytes)
+}
+
+/// Their process cannot exit, even if it is killed, until the mount has taken them.
+fn has_space_for_stuck_pages(cx: &ContentContext<'_>) -> bool {
+    cx.files.dirty_bytes / STUCK_PAGES_BUFFERS < cx.env.config.write_back_bytes_max
+        && queue::is_in_long_outage(cx)
 }
 
 /// Files with little unsaved data do not wait for the buffer that a copy fills. Those that have been written back before,

@@ -74,6 +74,7 @@ fn no_signal_fails_a_call_on_a_healthy_cluster() {
         Signal::Routine,
         Signal::Handled,
         Signal::Terminate,
+        Signal::Impatient,
         Signal::Fatal,
     ] {
         let mut net = Net::new(1, 1);
@@ -136,6 +137,29 @@ fn the_signal_of_an_unknown_caller_ends_a_lock_wait_in_an_outage() {
 }
 
 #[test]
+fn an_exit_waits_out_a_short_outage_and_then_closes_its_files_at_once() {
+    for (kind, patience) in [(Signal::Impatient, 6), (Signal::Fatal, 0)] {
+        let mut net = Net::new(2, 1);
+        net.clients[0].set_timeout(None);
+        net.clients[0].set_sync_on_close(true);
+        let (ino, handle) = create(&mut net, 0);
+        write(&mut net, 0, (ino, handle), 0, b"kept");
+        let close = |owner| Call::Flush { ino, handle, owner };
+        net.nodes_unreachable = true;
+        let first = net.start(0, close(A));
+        net.pass(patience * SECOND);
+        assert_eq!(signal(&mut net, first, kind), None);
+        net.pass(5 * SECOND);
+        assert_eq!(signal(&mut net, first, kind), EIO);
+        let second = net.start(0, close(B));
+        assert_eq!(signal(&mut net, second, kind), EIO);
+        recover(&mut net);
+        let other = open(&mut net, 1, ino, BOTH);
+        assert_eq!(read(&mut net, 1, (ino, other), 0, 9), b"kept"[..]);
+    }
+}
+
+#[test]
 fn an_interrupted_query_stops_sending() {
     let mut net = Net::new(1, 1);
     let id = stuck(&mut net, lookup(b"x"));
@@ -170,7 +194,8 @@ fn an_interrupted_append_and_fsync_lose_and_repeat_nothing() {
     };
     for call in [&append, &fsync] {
         let id = stuck(&mut net, call.clone());
-        assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
+        assert_eq!(signal(&mut net, id, Signal::Terminate), None);
+        assert_eq!(signal(&mut net, id, Signal::Fatal), EINTR);
     }
     recover(&mut net);
     assert_eq!(net.call(0, append), Ok(Reply::Written(1)));
@@ -194,8 +219,8 @@ fn an_accepted_synchronous_append_never_returns_eintr() {
             mapped: false,
         },
     );
-    assert_eq!(signal(&mut net, id, Signal::Handled), None);
-    assert_eq!(signal(&mut net, id, Signal::Terminate), EIO);
+    assert_eq!(signal(&mut net, id, Signal::Terminate), None);
+    assert_eq!(signal(&mut net, id, Signal::Fatal), EIO);
     recover(&mut net);
     let other = open(&mut net, 1, ino, BOTH);
     assert_eq!(read(&mut net, 1, (ino, other), 0, 9), b"b"[..]);
@@ -309,7 +334,8 @@ fn a_rename_that_waits_for_write_back_is_withdrawn() {
     assert_eq!(net.call(0, lookup(b"g")), Err(FsError::NotFound));
     assert!(net.call(0, lookup(b"f")).is_ok());
     let id = stuck(&mut net, rename.clone());
-    assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
+    assert_eq!(signal(&mut net, id, Signal::Terminate), None);
+    assert_eq!(signal(&mut net, id, Signal::Fatal), EINTR);
     recover(&mut net);
     assert_eq!(net.call(0, rename), DONE);
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 3);

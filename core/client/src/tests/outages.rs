@@ -212,6 +212,35 @@ fn store_during_an_outage(timeout: Option<Duration>) {
     );
 }
 
+/// Another mount has read the file before the outage. Otherwise as above.
+#[test]
+fn mapped_pages_are_accepted_after_a_shared_lease_in_a_long_outage() {
+    let mut net = Net::new(2, 4);
+    net.clients[0].set_timeout(None);
+    let (ino, handle) = create(&mut net, 0);
+    write(&mut net, 0, (ino, handle), 0, b"old");
+    sync(&mut net, 0, ino);
+    let other = super::content::open(&mut net, 1, ino, super::content::BOTH);
+    read(&mut net, 1, (ino, other), 0, 3);
+    read(&mut net, 0, (ino, handle), 0, 3);
+    set_down(&mut net, true);
+    let (offset, data) = (Some(0), Bytes::from_static(b"new"));
+    let stored = Call::Write {
+        ino,
+        handle,
+        offset,
+        data,
+        mapped: true,
+    };
+    let id = net.start(0, stored);
+    assert!(net.run_until(15 * SECOND, |net| net.outcomes.contains_key(&(0, id))));
+    assert_eq!(net.outcomes[&(0, id)], Ok(Reply::Written(3)));
+    set_down(&mut net, false);
+    sync(&mut net, 0, ino);
+    let saved = net.cluster.inodes[&ino].inline.as_deref();
+    assert_eq!(saved, Some(&b"new"[..]));
+}
+
 #[test]
 fn a_mount_follows_its_volumes_timeout_until_it_has_its_own() {
     let of = |timeout| VolumeSettings::default().with_timeout(timeout);

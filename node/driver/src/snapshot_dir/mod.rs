@@ -114,7 +114,9 @@ impl SnapshotDir {
         }
         let started = self.running.lock().get(&id).map(|it| it.0);
         let is_stuck = started.is_some_and(|it| self.mount.now().since(it) >= STUCK_AFTER);
-        if signal == Signal::Fatal || (is_stuck && signal == Signal::Terminate) {
+        if signal == Signal::Fatal
+            || (is_stuck && matches!(signal, Signal::Terminate | Signal::Impatient))
+        {
             self.finish(id, Err(FsError::Interrupted));
         }
     }
