@@ -188,7 +188,15 @@ async fn serve(
     if !matches!(end, Ok(Ended::Unmounted)) {
         unmount::limit_volume_timeout(mounted.client());
     }
-    let unmounted = unmount::unmount(mounted, signals, shutdown.as_mut()).await;
+    let (client, has_failed) = (
+        mounted.client().clone(),
+        end.as_ref().is_err_and(|exit| !exit.is_planned),
+    );
+    let unmounted = tokio::select! {
+        biased;
+        unmounted = unmount::unmount(mounted, signals, shutdown.as_mut()) => unmounted,
+        () = unmount::until_saved(&client), if has_failed => Ok(()),
+    };
     if let (Some(shutdown), Err(error)) = (&mut shutdown, &unmounted) {
         shutdown.notify_failed(&error.to_string()).await;
     }

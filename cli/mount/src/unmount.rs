@@ -85,6 +85,16 @@ pub(crate) async fn unmount_with(
     Ok(unmounted?)
 }
 
+/// Returns once nothing is left to save, but not before a failover is over. After its node has failed, a process then exits
+/// without closing its session, because it may have held the only replicas and is needed to start again.
+pub(crate) async fn until_saved(client: &ClientHandle) {
+    const INTERVAL: Duration = Duration::from_secs(5);
+    tokio::time::sleep(INTERVAL).await;
+    while client.has_unsaved() || !client.lost_at_unmount().is_empty() {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
 /// The mount was told to stop, as at a shutdown. Only its own `--timeout` may make that wait longer than usual.
 pub(crate) fn limit_volume_timeout(client: &ClientHandle) {
     if client.follows_volume_timeout() && waits_long(client) {

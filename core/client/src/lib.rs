@@ -500,6 +500,12 @@ impl Client {
         self.parts.files.unsaved_paths(&self.parts.metadata)
     }
 
+    /// Whether any write or deferred change has yet to be committed.
+    #[must_use]
+    pub fn has_unsaved(&self) -> bool {
+        self.parts.deferral.owed_progress().is_some() || !self.unsaved_paths().is_empty()
+    }
+
     /// When write-back, or the queue of deferred changes, last made progress.
     #[must_use]
     pub fn last_saved(&self) -> Instant {

@@ -218,6 +218,12 @@ impl ClientHandle {
         self.0.inner().lock().client.unsaved_paths()
     }
 
+    /// Whether any write or deferred change has yet to be committed.
+    #[must_use]
+    pub fn has_unsaved(&self) -> bool {
+        self.0.inner().lock().client.has_unsaved()
+    }
+
     /// For how long write-back has made no progress.
     #[must_use]
     pub fn stalled_for(&self) -> Duration {
