@@ -181,10 +181,14 @@ def outage(host: Host) -> None:
     [node] = host.processes("polyfs", "node")
     mounted = request(host, "Path", Name="late")["Mountpoint"]
     [plugin] = host.processes("polyfs", "docker", "plugin")
-    with open(f"/proc/{plugin}/root{mounted}/file", "wb", 0) as file:
-        file.write(b"ke")
+    # A close would wait out the outage, which an exit does not.
+    if (writer := os.fork()) == 0:
+        file = os.open(f"/proc/{plugin}/root{mounted}/file", os.O_WRONLY | os.O_CREAT)
+        os.write(file, b"ke")
         os.kill(node, signal.SIGSTOP)
-        file.write(b"pt")  # Buffered under the lease that the first write took.
+        os.write(file, b"pt")  # Buffered under the lease that the first write took.
+        os._exit(0)
+    os.waitpid(writer, 0)
     with timed("volume ls in an outage", limit=2):
         assert "elsewhere" in host.sh("docker volume ls")
     host.sh("docker stop late")
