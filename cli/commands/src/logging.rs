@@ -6,6 +6,7 @@ pub(crate) mod syslog;
 mod targets;
 
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -40,9 +41,8 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
     let writer = match file {
         None => BoxMakeWriter::new(|| syslog::StderrAndSyslog),
         Some(path) => {
-            let opened = File::options().create(true).append(true).open(path);
-            let opened =
-                opened.with_context(|| format!("cannot open the log file {}", path.display()))?;
+            let opened = open(path)
+                .with_context(|| format!("cannot open the log file {}", path.display()))?;
             BoxMakeWriter::new(Mutex::new(opened))
         }
     };
@@ -51,10 +51,31 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
     Ok(tracing::subscriber::set_global_default(subscriber)?)
 }
 
+/// A new file is private, because messages name files that other users may not see.
+fn open(path: &Path) -> std::io::Result<File> {
+    File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(path)
+}
+
 /// `EnvFilter::try_new` would print a warning about the levels above tracing's static limit, which `polyfs_log` ignores.
 fn parse(filter: &str) -> anyhow::Result<EnvFilter> {
     let mut directives = filter.split(',').filter(|it| !it.is_empty());
     directives.try_fold(EnvFilter::default(), |all, it| {
         Ok(all.add_directive(it.parse()?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    #[test]
+    fn a_new_log_file_is_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = super::open(&dir.path().join("log")).unwrap();
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
+    }
 }
