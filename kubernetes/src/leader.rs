@@ -14,6 +14,7 @@ use crate::failover::Failover;
 use crate::lease::Election;
 use crate::{
     budget, claim_records, defaults, deleted_nodes, discovery, guard_scheduler, provisioner,
+    snapshot_dirs,
 };
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
@@ -53,6 +54,7 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             () = defaults::convert_claims(api, dir, &caches.volumes) => {}
             () = provisioner::sources::protect(api, &caches.claims, &caches.volumes) => {}
             () = claim_records::run(dir, &caches.claims, &caches.volumes) => {}
+            () = snapshot_dirs::run(api, dir, &caches.volumes) => {}
             () = budget::run(api, dir, &caches.nodes) => {}
             () = guard_scheduler::run(api, config.waypoints.is_empty()) => {}
             () = deleted_nodes::run(api, dir, &caches.nodes), if config.waypoints.is_empty() => {}

@@ -28,6 +28,7 @@ mod quantity;
 mod registration;
 mod report;
 mod settings;
+mod snapshot_dirs;
 
 pub use claim_records::restored_objects;
 

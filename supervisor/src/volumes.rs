@@ -134,6 +134,12 @@ pub async fn set_claim(dir: &HostDir, volume: &str, claim: Option<&Claim>) -> Re
     run::<IgnoredAny>(dir, &words).await.map(drop)
 }
 
+/// Keeps a volume's `.snapshots` open through the upgrade that restricts it.
+pub async fn keep_snapshot_dir(dir: &HostDir, volume: &str) -> Result<(), Failure> {
+    let words = ["kubernetes", "keep-snapshot-dir", "--json", "--", volume];
+    run::<IgnoredAny>(dir, &words).await.map(drop)
+}
+
 async fn run_if_exists(
     dir: &HostDir,
     verb: &str,

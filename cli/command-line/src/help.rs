@@ -58,6 +58,7 @@ polyfs volume clone db@before-upgrade db-test
 polyfs volume copy uploads --replicas all --live
 polyfs volume rename uploads media
 polyfs volume export db db.tar
+polyfs volume export db@monday restored --path etc/app.yml
 polyfs volume import db-copy db.tar
 polyfs volume remove db-test
 polyfs snapshot create db@before-upgrade

@@ -102,6 +102,14 @@ pub enum ClaimCommand {
     /// Print the recorded claims, for the agent.
     #[command(hide = true)]
     ClaimRecords(CommonOptions),
+    /// Record that a volume's StorageClass opens .snapshots, for the agent.
+    #[command(hide = true)]
+    KeepSnapshotDir {
+        /// The volume's name.
+        volume: String,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
     /// Print the CSI driver's snapshots, for the agent.
     #[command(hide = true)]
     Snapshots {

@@ -62,8 +62,8 @@ pub struct SnapshotFlags {
     /// snapshots are removed.
     #[arg(long = "snapshot-limit", value_name = "SIZE", allow_hyphen_values = true, value_parser = limit)]
     pub limit: Option<Limit>,
-    /// Show the snapshots, and so deleted files, in the hidden directory .snapshots of each mount. It is on for a new
-    /// volume. With `root`, only root may enter it: use that for a web server's files.
+    /// Show the snapshots, and so deleted files, in the hidden directory .snapshots of each mount. It is off for a new
+    /// volume. With `root`, only root may enter it. The snapshots of backups, mirrors and copies are never shown.
     #[arg(long = "snapshot-dir", value_name = "on|off|root", num_args = 0..=1, default_missing_value = "on", value_parser = Visibility::parse)]
     pub visibility: Option<Visibility>,
 }

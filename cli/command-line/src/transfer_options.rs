@@ -39,6 +39,10 @@ pub struct Export {
     /// A new or empty directory, a new file named *.tar, or `-` for a tar stream on standard output.
     #[arg(default_value = "-")]
     pub destination: PathBuf,
+    /// Export only this file or directory, given from the volume's root. It keeps that path in the destination. May be
+    /// repeated.
+    #[arg(long, value_name = "PATH")]
+    pub path: Vec<std::ffi::OsString>,
     #[command(flatten)]
     pub common: CommonOptions,
 }

@@ -33,11 +33,10 @@ use polyfs_mirror::Remote;
 use polyfs_remotes::{Settings, Target};
 use polyfs_schema::error::FsError;
 use polyfs_schema::time::Timestamp;
-use polyfs_transfer::EntryPath;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::transfer::failure;
+use crate::transfer::{failure, parse_path};
 use crate::{cluster, passphrase, volume};
 
 /// The time between two lines of progress, when there is no terminal for a bar.
@@ -162,11 +161,6 @@ fn parse_target(text: &OsStr) -> anyhow::Result<Target> {
         )),
         false => Ok(target),
     }
-}
-
-fn parse_path(text: &OsStr) -> anyhow::Result<EntryPath> {
-    let path = EntryPath::parse(text.as_encoded_bytes());
-    path.map_err(|error| usage(format!("invalid path {}: {error}", text.display())))
 }
 
 fn now() -> Timestamp {

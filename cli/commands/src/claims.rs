@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use polyfs_access::volume::history::{self, Found};
 use polyfs_access::volume::staging::shown_phase;
-use polyfs_access::volume::{self, claims};
+use polyfs_access::volume::{self, claims, declarations};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_command_line::CommonOptions;
 use polyfs_command_line::kubernetes_options::{ClaimCommand, SetClaim};
+use polyfs_schema::level::Level;
 use polyfs_schema::volume::claim::{Claim, DETAILS_BYTES_MAX, is_claim_name};
-use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
+use polyfs_schema::volume::declaration::{Declaration, SNAPSHOT_DIR};
+use polyfs_schema::volume::{Phase, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use polyfs_supervisor::snapshots::SnapshotInfo;
 use serde_json::{Value, json};
 
@@ -28,6 +30,9 @@ pub(crate) fn run(command: &ClaimCommand) -> anyhow::Result<()> {
             common,
             block_on(records(common)).map(|it| as_json(json!(it))),
         ),
+        ClaimCommand::KeepSnapshotDir { volume, common } => {
+            report(common, block_on(keep_snapshot_dir(volume, common)))
+        }
         ClaimCommand::Snapshots { id, common } => {
             let found = block_on(snapshots(id.as_deref(), common));
             report(common, found.map(|it| as_json(json!(it))))
@@ -83,6 +88,23 @@ async fn set(options: &SetClaim) -> Outcome {
     };
     claims::set(access, &found, claim).await?;
     Ok((json!({ "done": true }), text))
+}
+
+/// Declares the option so that the raise to level 11 spares it, and undoes the restriction if that has come first.
+async fn keep_snapshot_dir(name: &str, common: &CommonOptions) -> Outcome {
+    let access = &cluster::reach(&common.cluster).await?;
+    let found = volume::find(access, name).await?;
+    if access.links().gate().level() < Some(Level::CLOSED_SNAPSHOT_DIRS) {
+        let stored = declarations::of(access, found.id).await?;
+        let mut declaration = stored.unwrap_or_else(|| Declaration::new(0, BTreeMap::new()));
+        declaration.options.insert(SNAPSHOT_DIR.into(), "on".into());
+        declarations::set(access, &found, declaration).await?;
+    }
+    let settings = volume::settings(access).await?.remove(&found.id);
+    if settings.is_some_and(VolumeSettings::is_snapshot_dir_closed) {
+        volume::configure(access, &found, &[(Setting::RootSnapshotDir, false)]).await?;
+    }
+    Ok(as_json(json!({ "done": true })))
 }
 
 /// The snapshot with this ID, or all that the driver has taken.

@@ -50,6 +50,7 @@ pub(crate) fn is_never_met(error: &VolumeError) -> bool {
                     | PolicyError::TooManyNodes(_)
                     | PolicyError::TooFewMachines { .. }
                     | PolicyError::UnevenZones { .. }
+                    | PolicyError::NarrowMetadata { .. }
             )
     )
 }

@@ -22,6 +22,7 @@ use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::messages::HealthReason;
+use polyfs_schema::placement::ENCRYPTED;
 use serde_json::{Value, json};
 
 use self::report::{
@@ -37,7 +38,6 @@ use crate::mount_health::Mounts;
 use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;
-use crate::tags::ENCRYPTED;
 use crate::tolerance::{self, ToleranceReport};
 use crate::volume::recreated::Recreated;
 use crate::{cluster, volume};

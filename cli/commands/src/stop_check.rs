@@ -68,6 +68,8 @@ fn may_explain(reason: &HealthReason, obstacle: &RefusalReason) -> bool {
             | HealthReason::SoleReplicaUnavailable { .. }
             | HealthReason::WrongDisks { .. }
             | HealthReason::BorrowedData { .. }
+            | HealthReason::PlainMetadata { .. }
+            | HealthReason::CopiesWithoutMetadata { .. }
             | HealthReason::CopiesBehind { .. }
             | HealthReason::TooManyNodes { .. }
     );

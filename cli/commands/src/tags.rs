@@ -9,13 +9,10 @@ use polyfs_command_line::{Command, Node};
 use polyfs_daemon::encryption;
 use polyfs_daemon::node::RunningNode;
 use polyfs_runtime_tokio::disk_kind;
-use polyfs_schema::placement::TAGS_MAX;
+use polyfs_schema::placement::{ENCRYPTED, TAGS_MAX};
 use polyfs_supervisor::host_disks::{HOST_ROOT, host_path, resolve};
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::tags::TagRules;
-
-/// The tag of a node that PolyFS encrypts. Operators may give it to nodes that are encrypted in another way.
-pub(crate) const ENCRYPTED: &str = "encrypted";
 
 static GIVEN: OnceLock<(String, TagRules)> = OnceLock::new();
 

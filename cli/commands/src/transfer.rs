@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use indicatif::ProgressBar;
 use polyfs_cli_support::format::bytes;
+use polyfs_cli_support::output::usage;
 use polyfs_cli_support::progress;
 use polyfs_cli_support::signals::ShutdownSignals;
 use polyfs_client::ClientConfig;
@@ -21,7 +22,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::place::Ino;
-use polyfs_transfer::{Sink, Source, Totals};
+use polyfs_transfer::{EntryPath, Sink, Source, Totals};
 use tokio::sync::oneshot;
 
 /// Covers an election.
@@ -54,6 +55,12 @@ pub(crate) fn failure(code: &'static str, message: impl Into<String>) -> anyhow:
         details: Vec::new(),
     }
     .into()
+}
+
+/// A path in a volume, as `--path` gives it.
+pub(crate) fn parse_path(text: &std::ffi::OsStr) -> anyhow::Result<EntryPath> {
+    let path = EntryPath::parse(text.as_encoded_bytes());
+    path.map_err(|error| usage(format!("invalid path {}: {error}", text.display())))
 }
 
 /// An error about the local source or destination.

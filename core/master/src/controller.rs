@@ -17,6 +17,7 @@ mod commit_sources;
 mod conditions;
 mod copies;
 mod decide;
+mod encryption_checks;
 mod formation;
 mod free_space;
 pub mod health;

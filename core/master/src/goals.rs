@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
+use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::request::Space;
@@ -83,6 +84,8 @@ impl Goals {
     ) -> Self {
         let settings = state.chosen();
         let (mut tags, mut pools) = (vec![None], SortedMap::new());
+        tags.extend(state.metadata_tag().map(|it| Some(String::from(it))));
+        let tier = tags.len() - 1;
         let (mut demand, mut is_everywhere) = (0, false);
         for (id, policy) in state.pool_policies() {
             if let Some(Replicas::Count(count)) = state.catalog.policy(id).map(|it| it.replicas) {
@@ -93,8 +96,8 @@ impl Goals {
                 .catalog
                 .get(policy.volume)
                 .is_none_or(|it| !it.phase.is_live());
-            // The policy of a removed volume cannot be changed, and must not hold up a drain.
-            let disks = policy.disks.filter(|_| !is_abandoned);
+            // The policy of a removed volume cannot be changed, and must not hold up a drain. Its secrets remain secrets.
+            let disks = policy.disks.filter(|it| !is_abandoned || it == ENCRYPTED);
             let tier = tags
                 .iter()
                 .position(|it| *it == disks)
@@ -127,6 +130,7 @@ impl Goals {
         let mut metadata = Goal {
             voters: settings.replicas.max(demand),
             is_everywhere,
+            tier,
             prefers_ssd: true,
             ..shared
         };
@@ -134,6 +138,7 @@ impl Goals {
             voters: settings.master_replicas.max(demand),
             voters_min: settings.replicas.min(settings.master_replicas),
             is_everywhere,
+            tier,
             ..shared
         };
         // One volume's demand must not make the groups of other volumes depend on a machine or a zone.
@@ -149,7 +154,7 @@ impl Goals {
             && machines.enrolled >= LARGE_MACHINES_MIN - 1
             && !settings::has_chosen_replicas(&state.settings)
             && metadata.voters < LARGE_METADATA_VOTERS
-            && topologies[0].separates(LARGE_METADATA_VOTERS);
+            && topologies[tier].separates(LARGE_METADATA_VOTERS);
         Self {
             tags,
             gathers_pools: state.level >= Level::LARGE_CLUSTERS

@@ -5,6 +5,7 @@
 
 mod clones;
 pub mod courtesy;
+pub(crate) mod encryption;
 mod groups;
 pub mod hosts;
 mod journal;

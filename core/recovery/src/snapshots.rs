@@ -7,7 +7,9 @@ use polyfs_master::snapshot::SnapshotCatalog;
 use polyfs_region::era;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::snapshot::{Era, RegionEra, SNAPSHOTS_MAX, SnapshotInfo, VolumeEra};
+use polyfs_schema::snapshot::{
+    Era, RECOVERED_PREFIX, RegionEra, SNAPSHOTS_MAX, SnapshotInfo, VolumeEra,
+};
 use polyfs_schema::time::Timestamp;
 
 /// What the regions know of each volume's snapshots.
@@ -63,7 +65,10 @@ impl Eras {
                 if known.is_removed(era) || table.snapshots.contains_key(&era) {
                     continue;
                 }
-                let (id, name) = (VolumeEra { volume, era }, format!("recovered-{}", era.0));
+                let (id, name) = (
+                    VolumeEra { volume, era },
+                    format!("{RECOVERED_PREFIX}{}", era.0),
+                );
                 table.snapshots.insert(
                     era,
                     SnapshotInfo {

@@ -151,6 +151,10 @@ impl Level {
     pub const TASK_CLAIMS: Self = Self(11);
     /// Mounts follow a log of their own, whose leaders wake them when it grows.
     pub const MOUNT_LOGS: Self = Self(11);
+    /// The raise to this level restricts each `.snapshots` to root, unless a declaration asks for it.
+    pub const CLOSED_SNAPSHOT_DIRS: Self = Self(11);
+    /// While a volume asks for encrypted disks, only those hold metadata. An earlier master would undo that.
+    pub const ENCRYPTED_METADATA: Self = Self(11);
 }
 
 impl fmt::Display for Level {

@@ -13,6 +13,8 @@ use crate::status::Verdict;
 pub const SSD: &str = "ssd";
 /// The tag of a node on a rotating disk.
 pub const HDD: &str = "hdd";
+/// The tag of a node that PolyFS encrypts. Operators may give it to nodes that are encrypted in another way.
+pub const ENCRYPTED: &str = "encrypted";
 /// The most tags of a node.
 pub const TAGS_MAX: usize = 16;
 /// The most voters of a group.

@@ -59,6 +59,12 @@ impl Policy {
         }
     }
 
+    /// Whether only encrypted nodes may store the volume, its metadata included.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.disks.as_deref() == Some(crate::placement::ENCRYPTED)
+    }
+
     /// Whether sealed blocks keep its promises. Their shards lie on any nodes, and survive the loss of two.
     #[must_use]
     pub const fn allows_sealing(&self) -> bool {
@@ -158,6 +164,27 @@ pub enum PolicyError {
         /// The tag of its policy.
         tag: String,
     },
+    /// A volume that is to be encrypted would keep or share data that plain nodes may store. Level 11.
+    #[error(
+        "the data of {source_name} can be on disks that are not encrypted, and --disks encrypted would not erase it there: write it anew with `polyfs volume copy {source_name} NEW --disks encrypted`"
+    )]
+    PlainData {
+        /// The volume or snapshot that has the data.
+        source_name: String,
+    },
+    /// The metadata of all volumes would survive fewer failures on the encrypted nodes. Level 11.
+    #[error(
+        "while a volume has --disks encrypted, only encrypted nodes hold the metadata of all volumes, and they are on too few machines or in too few zones for its {needed} replicas: encrypt more nodes"
+    )]
+    NarrowMetadata {
+        /// The number of voters.
+        needed: usize,
+    },
+    /// A new encrypted volume waits for the metadata. Level 11.
+    #[error(
+        "the volume is not ready until the metadata has left the nodes that are not encrypted: see `polyfs status`, and repeat this command"
+    )]
+    MetadataMoving,
 }
 
 fn list_tags(tags: &[String]) -> String {

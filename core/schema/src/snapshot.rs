@@ -1,6 +1,7 @@
 //! The records, log entries and messages of volume snapshots. All of them need feature level 6.
 
 mod era;
+mod internal;
 mod table;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub use self::internal::{BACKUP_PREFIX, COPY_PREFIX, RECOVERED_PREFIX};
 pub use self::table::SNAPSHOTS_MAX;
 use super::ids::{SessionId, VolumeId};
 use super::time::Timestamp;

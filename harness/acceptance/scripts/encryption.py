@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -357,11 +358,33 @@ def check_gocryptfs() -> None:
     passed("the nodes' disk holds only the text that was written beside gocryptfs")
 
 
+def check_volume() -> None:
+    cluster = Cluster(1, 3, new_key("key"))
+    cluster.flags = ""
+    cluster.nodes.append(cluster.start_node(3))
+    run("volume create music --replicas all")
+    write_durably(cluster.mount("music").root / "song", scattered(b"control-content", MIB))
+    cluster.wait(lambda it: len(it["nodes"]) == 4 and it["health"] == "ok")
+    run("volume set music --disks encrypted", 1, "polyfs volume copy music")
+    run("volume create vault --disks encrypted", 0, "get no metadata")
+    populate(cluster.mount("vault").root)
+    cluster.nodes.append(cluster.start_node(4))
+    run("volume clone vault twin")
+    cluster.wait(lambda it: len(it["nodes"]) == 5 and it["health"] == "ok")
+    texts, found = {it.encode() for it in TREE_TEXTS} | {b"control-content"}, set[bytes]()
+    for path in [*Path("c1/n3").rglob("*"), *Path("c1/n4").rglob("*")]:
+        with suppress(FileNotFoundError, IsADirectoryError):
+            found |= {text for _, piece in pieces(path) for text in texts if text in piece}
+    assert found == {b"control-content"}, found
+    passed("plain nodes hold nothing of an encrypted volume, whenever they joined")
+
+
 if __name__ == "__main__":
     CASES = {
         "image": check_image,
         "keys": check_keys,
         "conversion": check_conversion,
+        "volume": check_volume,
         "gocryptfs": check_gocryptfs,
     }
     main(CASES[CASE])

@@ -170,6 +170,23 @@ def subdirectories_and_tokens() -> None:
     fails(errno.ENOENT, os.stat, mount("frozen", "--volume db@two"))
 
 
+def backups_stay_hidden() -> None:
+    Path("passphrase").write_text("open sesame")
+    polyfs("backup create db repository --passphrase-file passphrase")
+    names = [it["name"] for it in json.loads(polyfs("snapshot list db --json"))]
+    assert names[:2] == ["one", "two"] and names[2].startswith("backup-"), names
+    assert os.listdir(SNAPSHOTS) == ["one", "two"]
+    fails(errno.ENOENT, os.stat, SNAPSHOTS / names[2])
+    assert (mount("guest", "--token-file token --volume db@two").parent / "later").is_dir()
+    Path("spy").mkdir()
+    words = f"mount spy --token-file token --volume db@{names[2]} --daemon --waypoint {WAYPOINT}"
+    refused = subprocess.run([BINARY, *words.split()], capture_output=True, text=True, check=False)
+    assert refused.returncode != 0 and names[2] in refused.stderr, refused
+    polyfs(f"volume export db@{names[2]} restored --path dir/small")
+    assert run("find", "restored", "-type", "f") == "restored/dir/small\n"
+    assert Path("restored/dir/small").read_text() == "overwritten"
+
+
 def worker() -> int | None:
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -211,11 +228,11 @@ def removal_and_option() -> None:
     os.close(removed)
     os.close(hidden)
     polyfs("volume set db --snapshot-dir")
-    polyfs("volume create secret --snapshot-dir=false")
+    polyfs("volume create secret")
     polyfs("volume clone secret inherited")
     polyfs("volume clone secret chosen --snapshot-dir")
     shown = [it["name"] for it in json.loads(polyfs("volume list --json")) if it["snapshot_dir"]]
-    assert shown == ["chosen", "db", "default"], shown
+    assert shown == ["chosen", "db"], shown
 
 
 def web_server() -> None:
@@ -254,12 +271,13 @@ def unmount_closes_sessions() -> None:
 
 
 try:
-    polyfs("volume create db --metadata deferred")
+    polyfs("volume create db --metadata deferred --snapshot-dir")
     mount("live", "--volume db")
     undelete()
     system_calls()
     real_entry()
     subdirectories_and_tokens()
+    backups_stay_hidden()
     removal_and_option()
     web_server()
     unmount_closes_sessions()

@@ -74,7 +74,6 @@ pub async fn bootstrap<R: Runtime>(node: &Node<R>, config: &Bootstrap) -> Result
     };
     let mut state = MasterState::found(me.cluster, founder, ROOT);
     state.level = node.links().gate().known().newest;
-    state.catalog.bootstrap(state.level);
     let root = Root {
         ino: ROOT,
         salt: Salt(runtime.random()),

@@ -13,11 +13,14 @@ use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::{Call, Refused, Reply};
 use polyfs_region::restrict_assertion;
 use polyfs_schema::admin;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::request::{Answer, Refusal};
+use polyfs_schema::request::{Answer, Refusal, RequestBody};
 use polyfs_schema::security::policy::{Permission, permission};
 use polyfs_schema::security::{PublicKey, Rights, TokenRequest, TokenResponse};
+use polyfs_schema::shard::ShardError;
+use polyfs_schema::snapshot::VolumeEra;
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -25,7 +28,7 @@ use crate::master::Master;
 use crate::master_client::MasterClient;
 use crate::node_metrics::NodeMetrics;
 use crate::shard::service::ShardService;
-use crate::token_eras::TokenEras;
+use crate::token_eras::{EraUse, TokenEras, Verdict};
 
 /// A call from a token's connection.
 pub(crate) struct TokenCall {
@@ -153,7 +156,35 @@ impl<R: Runtime> Gateway<R> {
         }
     }
 
+    /// The reply to a call that names an era which its token may not use, or not yet. A hidden snapshot looks removed.
+    fn refuse_era(&self, call: &Call, Rights { volume, .. }: Rights) -> Option<Reply> {
+        let verdict = |wanted| self.eras.check(self.master.leader(), wanted);
+        if let Call::Shard(request) = call {
+            let era = request.token_access()?.0.borrows?.0.at?;
+            return match verdict(EraUse::Read(VolumeEra { volume, era })) {
+                Verdict::Allowed => None,
+                Verdict::Unknown => Some(Reply::Shard(Err(ShardError::Unavailable))),
+                Verdict::Denied => Some(Reply::Shard(Err(ShardError::Denied))),
+            };
+        }
+        let Call::Request(request) = call else {
+            return None;
+        };
+        let is_data = matches!(request.body.plain(), RequestBody::DataQuery(_));
+        Some(Reply::Answer(
+            match verdict(EraUse::of(&request.body, volume)?) {
+                Verdict::Allowed => return None,
+                Verdict::Unknown => Answer::Refused(Refusal::Busy),
+                Verdict::Denied if is_data => Answer::Data(Err(FsError::Stale)),
+                Verdict::Denied => Answer::Meta(Err(FsError::Stale)),
+            },
+        ))
+    }
+
     fn dispatch(&self, token: PublicKey, rights: Option<Rights>, call: TokenCall) {
+        if let Some(refusal) = rights.and_then(|it| self.refuse_era(&call.body, it)) {
+            return (call.answer)(refusal, Bytes::new());
+        }
         let TokenCall {
             from,
             body,
@@ -162,11 +193,6 @@ impl<R: Runtime> Gateway<R> {
         } = call;
 
         match (body, rights) {
-            (Call::Request(request), _)
-                if !self.eras.admits(self.master.leader(), &request.body) =>
-            {
-                answer(Reply::Answer(Answer::Refused(Refusal::Busy)), Bytes::new())
-            }
             (Call::Request(request), Some(rights)) => {
                 self.sessions
                     .heard(request.header.session, &Route::Conn(from));

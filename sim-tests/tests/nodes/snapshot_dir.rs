@@ -134,7 +134,7 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
             })
             .await;
         assert!(!is_on_after_create(&cluster, "old").await);
-        assert!(is_on_after_create(&cluster, "new").await);
+        assert!(!is_on_after_create(&cluster, "new").await);
 
         let mount = cluster.mount(1).await;
         while mount.client.level() < Level::SNAPSHOT_DIR {
@@ -150,6 +150,13 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
         snapshot::create_temporary(&access(&cluster), VOLUME)
             .await
             .unwrap();
+        snapshot::create(
+            &access(&cluster),
+            VOLUME,
+            "backup-0123abcd-0123abcd-0123abcd",
+        )
+        .await
+        .unwrap();
         assert_eq!(browser.names().await.unwrap(), [b"s"]);
     });
 }
@@ -162,6 +169,7 @@ fn only_root_may_enter_a_restricted_directory_and_that_needs_level_10() {
             cluster.join().await;
             cluster.join().await;
             cluster.until_ok(3).await;
+            turn_on(&cluster).await.unwrap();
             let access = &access(&cluster);
             let found = volume::find(access, "default").await.unwrap();
             let root = [
@@ -191,6 +199,7 @@ fn a_reader_gets_its_own_snapshot_or_estale() {
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
+        turn_on(&cluster).await.unwrap();
         let mount = cluster.mount(2).await;
         let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
         assert_eq!(browser.names().await, Err(FsError::NotFound));

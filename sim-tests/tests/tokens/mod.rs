@@ -10,6 +10,11 @@ fn nodes_confine_a_token_to_its_rights() {
 }
 
 #[test]
+fn a_token_reads_no_snapshot_of_a_backup_or_a_copy() {
+    support::sweep(0..2, 1).run(tokens::check_internal_snapshots);
+}
+
+#[test]
 fn a_relayed_token_gains_no_rights_and_can_be_revoked() {
     support::sweep(0..4, 1).run(tokens::check_relayed_isolation);
 }

@@ -21,14 +21,39 @@ pub(crate) trait Tree: Send {
     fn open(&self, node: &Self::Node) -> io::Result<(Kind, Box<dyn Read>)>;
 }
 
-pub(crate) struct Walker<T>(pub(crate) T);
+pub(crate) struct Walker<T> {
+    tree: T,
+    /// Unless this is empty, only these paths are read, with their content and the directories that lead to them.
+    selected: Vec<EntryPath>,
+}
+
+impl<T> Walker<T> {
+    pub(crate) const fn new(tree: T, selected: Vec<EntryPath>) -> Self {
+        Self { tree, selected }
+    }
+
+    fn includes(&self, path: &EntryPath) -> bool {
+        let is_related = |it: &EntryPath| {
+            it.names()
+                .into_iter()
+                .zip(path.names())
+                .all(|(a, b)| a == b)
+        };
+        self.selected.is_empty() || self.selected.iter().any(is_related)
+    }
+}
 
 impl<T: Tree> Source for Walker<T> {
     fn send_to(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
-        let (tree, root) = (&self.0, EntryPath::default());
+        let (tree, root) = (&self.tree, EntryPath::default());
+        let mut missing = self.selected.clone();
         let mut pending = vec![(tree.root().map_err(Error::reading(&root))?, root)];
         let mut first_names = SortedMap::new();
         while let Some((node, path)) = pending.pop() {
+            if !self.includes(&path) {
+                continue;
+            }
+            missing.retain(|it| *it != path);
             let failed = Error::reading(&path);
             let first_name = tree
                 .link_id(&node)
@@ -63,6 +88,9 @@ impl<T: Tree> Source for Walker<T> {
                 }
             }
         }
-        Ok(())
+        let not_found = || io::Error::new(io::ErrorKind::NotFound, "no such file or directory");
+        missing
+            .pop()
+            .map_or(Ok(()), |path| Err(Error::Read(path, not_found())))
     }
 }

@@ -17,6 +17,7 @@ use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
+use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_transfer::{EntryPath, Problems, Resumable, Totals, directory};
@@ -82,11 +83,15 @@ impl Job {
 
     /// The policy that the restored volume should have.
     pub(super) fn policy(&self) -> Option<Policy> {
-        match self.extras.policy.clone() {
+        let settings = self.summary().options.settings;
+        let is_exclusive = settings.has(Setting::Exclusive);
+        let encrypted = Policy::new(Replicas::Default, Some(ENCRYPTED.into()), is_exclusive);
+        let fallback = settings
+            .has(Setting::HadEncryptedDisks)
+            .then_some(encrypted);
+        match self.extras.policy.clone().or(fallback) {
             Some(original) => Some(self.policy_flags.over(original)),
-            None => self
-                .policy_flags
-                .for_new(self.summary().options.settings.has(Setting::Exclusive)),
+            None => self.policy_flags.for_new(is_exclusive),
         }
     }
 
@@ -351,7 +356,7 @@ async fn stage(
     Ok(volume::configure(access, &staged, &choices).await?)
 }
 
-/// Unless flags choose the policy, the parts that this cluster cannot meet are dropped with a warning.
+/// Unless flags choose the policy, the parts that this cluster cannot meet are dropped with a warning. Encryption never is.
 async fn create_with_policy(
     access: &ClusterAccess,
     name: &str,
@@ -367,6 +372,13 @@ async fn create_with_policy(
     loop {
         let result = volume::policy::create(access, name, &root, &[], policy.as_ref()).await;
         let (refused, error) = match (policy, result) {
+            (Some(refused), Err(error)) if refused.is_encrypted() && is_never_met(&error) => {
+                output::notice(&format!(
+                    "note: to restore volume {} onto disks that are not encrypted, add --disks any",
+                    job.summary().volume
+                ));
+                return Err(error);
+            }
             (Some(refused), Err(error)) if job.policy_flags.is_empty() && is_never_met(&error) => {
                 (refused, error)
             }

@@ -149,7 +149,16 @@ impl Restorer<'_> {
             _ => {}
         }
         let job = self.prepare(backup).await?;
+        let current = volume::policy::get(access, existing.id)
+            .await?
+            .unwrap_or_default();
         if known.is_none() {
+            if job.policy().is_some_and(|it| it.is_encrypted()) && !current.is_encrypted() {
+                let text = format!(
+                    "volume {name} is filled in place, and must have --disks encrypted first: run `polyfs volume copy {name} --disks encrypted`, or add --disks any"
+                );
+                return Err(failure("refused", text));
+            }
             match restore::fill(access, &job, &existing, &mut self.signals).await? {
                 Filled::Complete => {}
                 Filled::NotResumable => return Err(occupied(name)),
@@ -157,9 +166,6 @@ impl Restorer<'_> {
             }
         }
         self.finish(&job, &existing).await?;
-        let current = volume::policy::get(access, existing.id)
-            .await?
-            .unwrap_or_default();
         if let Some(wanted) = job.policy().filter(|it| *it != current) {
             let flags = crate::policy::to_flags(&wanted);
             output::notice(&format!(

@@ -1,12 +1,13 @@
 //! Names, finds and removes the snapshots that a volume's backups on one target take.
 //!
 //! A name is `backup-REPOSITORY-RANDOM-TARGET`. The last part, a hash of the target's label, identifies a snapshot when
-//! its repository is gone and the master has no record of it. Release 67875bb omits that part.
+//! its repository is gone and the master has no record of it. Release 67875bb omits that part. The nodes hide a
+//! snapshot by this form of its name: see [`SnapshotInfo::is_internal`].
 
 use polyfs_access::snapshot;
 use polyfs_access::volume::history;
 use polyfs_net::runtime::Runtime as _;
-use polyfs_schema::snapshot::SnapshotInfo;
+use polyfs_schema::snapshot::{BACKUP_PREFIX, SnapshotInfo};
 use polyfs_schema::volume::VolumeInfo;
 
 use crate::cluster::ClusterAccess;
@@ -35,7 +36,7 @@ impl<'a> Snapshots<'a> {
     pub(super) fn is_tagged(&self, it: &SnapshotInfo) -> bool {
         // A volume that `snapshot restore` has replaced may have backups of its own.
         it.id.volume == self.volume.id
-            && it.name.starts_with("backup-")
+            && it.name.starts_with(BACKUP_PREFIX)
             && it.name.ends_with(&self.suffix)
     }
 

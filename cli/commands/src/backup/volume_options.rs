@@ -5,6 +5,7 @@ use polyfs_access::volume::{self, space};
 use polyfs_backup::{Extras, VolumeOptions};
 use polyfs_cli_support::output;
 use polyfs_schema::level::Level;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::{MountTimeout, Setting, SettingChoices, VolumeError, VolumeInfo};
 
 use crate::cluster::ClusterAccess;
@@ -36,14 +37,24 @@ pub(crate) async fn read(
     options.quota = volume.record.quota;
     options.schedule = (volume::schedule::list(access).await?.remove(id)).unwrap_or_default();
     options.settings = (volume::settings(access).await?.remove(id)).unwrap_or_default();
+    let is_chosen = options.settings.has(Setting::SnapshotDir) && has_closed_snapshot_dirs(access);
+    options.settings = options.settings.with(Setting::ChosenSnapshotDir, is_chosen);
     options.erasure_after = erasure::policies(access).await?.remove(id);
     let mut extras = Extras::default();
     let space = space::status(access).await?;
     extras.snapshot_limit = space.and_then(|it| it.volumes.get(id)?.snapshot_limit);
     (extras.uid, extras.gid, extras.mode) = (root.uid, root.gid, root.mode);
     extras.policy = volume::policy::get(access, *id).await?;
+    let is_encrypted = extras.policy.as_ref().is_some_and(Policy::is_encrypted);
+    options.settings = options
+        .settings
+        .with(Setting::HadEncryptedDisks, is_encrypted);
     extras.claim = volume::claims::of(access, *id).await?;
     Ok((options, extras))
+}
+
+fn has_closed_snapshot_dirs(access: &ClusterAccess) -> bool {
+    access.links().gate().level() >= Some(Level::CLOSED_SNAPSHOT_DIRS)
 }
 
 /// An option of the volume `original` that this cluster cannot provide is a warning.
@@ -75,11 +86,14 @@ pub(crate) async fn apply(
     if current.id != restored.id {
         return Err(VolumeError::Conflict(name.clone()).into());
     }
+    let settings = match has_closed_snapshot_dirs(access)
+        && !options.settings.has(Setting::ChosenSnapshotDir)
+    {
+        true => options.settings.with_snapshot_dir_closed(),
+        false => options.settings,
+    };
     let choices = SETTINGS.map(|(setting, flag, level)| {
-        (
-            setting,
-            options.settings.has(setting) && is_supported(flag, level),
-        )
+        (setting, settings.has(setting) && is_supported(flag, level))
     });
     let timeout = Some(options.settings.timeout()).filter(|it| {
         *it == MountTimeout::DEFAULT

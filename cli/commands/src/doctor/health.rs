@@ -191,6 +191,9 @@ const fn policy_advice(reason: &HealthReason) -> Option<&'static str> {
         | HealthReason::TooFewTagged { .. }
         | HealthReason::TooFewDomains { .. }
         | HealthReason::TooManyNodes { .. } => Some("Change the nodes or the policy."),
+        HealthReason::PlainMetadata { .. } | HealthReason::CopiesWithoutMetadata { .. } => {
+            Some("Replace the plain nodes with encrypted ones, or change the policy.")
+        }
         HealthReason::SealingOverridden { .. } => {
             Some("Change the policy, or set --erasure-after off.")
         }

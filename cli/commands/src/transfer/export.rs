@@ -19,7 +19,9 @@ use polyfs_transfer::{EntryPath, Problems, Sink, Source, Tolerant, Totals, direc
 use serde_json::{Value, json};
 use tempfile::TempPath;
 
-use super::{Session, copy, describe, local_failure, on_thread, outage, problems, progress_bar};
+use super::{
+    Session, copy, describe, local_failure, on_thread, outage, parse_path, problems, progress_bar,
+};
 use crate::cluster;
 
 /// File name extensions that promise a compressed or encrypted archive.
@@ -162,6 +164,8 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
     if matches!(format, Format::TarFile | Format::Directory) {
         container::require_persistent(path)?;
     }
+    let selected = options.path.iter().map(|it| parse_path(it));
+    let selected = selected.collect::<anyhow::Result<_>>()?;
     let access = &cluster::reach(&options.common.cluster).await?;
     let source = volume::find(access, name).await?;
     let found = match named {
@@ -188,7 +192,8 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
     let config = Session::config(&holder, true);
     let opening = client::open_snapshot(access.clone(), config, snapshot.name.clone());
     let session = Session::open(opening).await?;
-    let mut reader = polyfs_transfer::volume::reader(session.client.clone(), session.root);
+    let mut reader =
+        polyfs_transfer::volume::reader(session.client.clone(), session.root, selected);
     let bar = progress_bar("exporting", options.common.json);
     bar.set_length(source.usage.bytes);
     let shown = bar.clone();

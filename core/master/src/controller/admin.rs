@@ -153,8 +153,13 @@ impl Survey<'_> {
         let unmet = here
             .map(|info| info.goal)
             .filter(|goal| nodes_needed(self, *goal).is_some() || lacks_domains(self, *goal));
+        // Of the groups outside pools, only those that hold the metadata of encrypted volumes require a tag.
+        let weakens_metadata = unmet
+            .clone()
+            .any(|goal| goal.pool.is_none() && goal.tier > 0);
+        let encrypted = self.state.encrypted_volumes().filter(|_| weakens_metadata);
         losses.extend(
-            volume_names(self.state, unmet)
+            volume_names(self.state, unmet.filter_map(|it| it.pool).chain(encrypted))
                 .map(|volumes| RefusalReason::BreaksPolicy { node, volumes }),
         );
         let mut layout = self.layout();
@@ -238,7 +243,10 @@ impl Survey<'_> {
             .is_some_and(|site| self.nodes[site].is_usable);
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let dependent = there.iter().filter(|info| info.needs(node));
-        let volumes = volume_names(self.state, dependent.clone().map(|info| info.goal));
+        let volumes = volume_names(
+            self.state,
+            dependent.clone().filter_map(|info| info.goal.pool),
+        );
         losses.extend(volumes.map(|volumes| RefusalReason::LosesVolumes { node, volumes }));
         let dependent: Vec<GroupId> = dependent
             .filter(|info| !info.is_sole)

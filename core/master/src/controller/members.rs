@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::{Epoch, ReplicaId};
+use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::planted;
 
 use super::decide::Plan;
@@ -255,7 +256,9 @@ impl Plan<'_, '_> {
                             || held.is_alive()
                             || !self.survey.has_all_heartbeats())
                 }
-                false => held.stays && (!has_all_voters || spare > 0),
+                false => {
+                    held.stays && (!has_all_voters || spare > 0) && !self.is_barred(info, held)
+                }
             };
             if is_kept {
                 spare = spare.saturating_sub(usize::from(!self.survey.is_optional(held)));
@@ -277,13 +280,19 @@ impl Plan<'_, '_> {
         }
     }
 
+    /// Whether a replica must not join its group, or join it again, because its node is not encrypted.
+    fn is_barred(&self, info: &GroupSurvey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+        let tag = self.survey.goals.tags[info.goal.tier].as_deref();
+        held.lacks_tag && held.member.is_none() && tag == Some(ENCRYPTED)
+    }
+
     /// Creates placed replicas and adds them as learners. Returns whether any is still catching up.
     fn add_learners(&mut self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> bool {
         let mut grows = false;
         for held in &info.replicas {
             let node = &self.survey.nodes[held.site];
             let is_wanted = held.stays || held.is_copy && node.is_copy_only && node.takes_copies;
-            if !is_wanted || !held.is_alive() || held.votes() {
+            if !is_wanted || !held.is_alive() || held.votes() || self.is_barred(info, held) {
                 continue;
             }
             // Creating it destroys the suspect replica on its node, so that must not be needed for the quorum.

@@ -12,7 +12,7 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{CloneEntry, VolumeChange, VolumeEntry, VolumeRequest};
 
 use super::survey::Survey;
-use super::{Controller, shared_pools};
+use super::{Controller, encryption_checks, shared_pools};
 use crate::domains::{Domains, Topology};
 use crate::entry::Entry;
 use crate::state::MasterState;
@@ -76,22 +76,28 @@ impl Controller {
             let nodes = state.enrolled_nodes(tag);
             SortedSet::from_iter(nodes.map(|it| domains.physical_machine(it))).len()
         };
-        let machines = count_machines(tag);
+        let (machines, copies) = (
+            count_machines(tag),
+            encryption_checks::plain_copies(state, policy),
+        );
         let (replicas, is_chosen) = match policy.replicas {
-            Replicas::Count(1) => return Vec::from([RefusalReason::OneReplica]),
+            Replicas::Count(1) => {
+                return Vec::from_iter(copies.into_iter().chain([RefusalReason::OneReplica]));
+            }
             Replicas::Count(count) => (usize::from(count), true),
             Replicas::Default | Replicas::All => {
                 (state.chosen().replicas, machines < count_machines(None))
             }
         };
         let [tier, all] = [tag, None].map(|it| topology(state, &domains, it));
-        Vec::from_iter(if is_chosen && machines < replicas {
+        let narrow = if is_chosen && machines < replicas {
             Some(RefusalReason::FewMachines { replicas, machines })
         } else {
             let (tag, zones) = (Name(tag.unwrap_or_default().into()), tier.zones);
             (replicas > 1 && tier.is_narrower_than(&all))
                 .then_some(RefusalReason::FewZones { tag, zones })
-        })
+        };
+        copies.into_iter().chain(narrow).collect()
     }
 
     /// The voters of a new pool, running ones first. It gets unreachable ones rather than fewer, as a group keeps them (P2).

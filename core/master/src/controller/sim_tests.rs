@@ -15,6 +15,7 @@ mod commit_sources;
 mod copy_only;
 mod domains;
 mod elastic;
+mod encryption;
 mod home_nodes;
 mod large;
 mod leaders;

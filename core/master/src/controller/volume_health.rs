@@ -2,12 +2,13 @@
 //!
 //! Each volume is judged by its own policy, over all the regions that it reads from: its own, and those that it borrows from.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{NodeId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{HealthReason, List, Name};
 use polyfs_schema::placement::{ALL_NODES_MAX, PlacementStatus, VolumePlacement};
 use polyfs_schema::planted;
@@ -26,6 +27,8 @@ use crate::state::MasterState;
 enum Problem {
     SoleReplicaUnavailable,
     Unavailable,
+    /// Plain nodes hold the metadata of an encrypted volume.
+    PlainMetadata,
     TooFewNodes {
         tier: usize,
         needed: usize,
@@ -40,6 +43,8 @@ enum Problem {
     CopiesBehind,
     /// The regions follow another volume's policy or none, and will not come to meet this volume's.
     Borrowed,
+    /// Plain nodes have copies of the volume's data, but may not have its metadata.
+    CopiesWithoutMetadata,
 }
 
 /// The volumes and nodes that have each problem.
@@ -106,7 +111,60 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 health.add_source(id, &source);
             }
         }
+        health.add_encryption();
         health
+    }
+
+    /// Adds what follows from keeping the metadata on encrypted nodes.
+    fn add_encryption(&mut self) {
+        let (survey, state) = (self.survey, self.survey.state);
+        if state.encrypted_volumes().next().is_none() {
+            return;
+        }
+        let plain = state.plain_metadata_nodes();
+        let mut goals = survey.groups.iter().map(|it| it.goal);
+        let lacking = goals
+            .find(|it| it.prefers_ssd && it.tier > 0)
+            .and_then(|goal| {
+                let (tier, needed) = (goal.tier, nodes_needed(survey, goal)?);
+                Some(Problem::TooFewNodes { tier, needed })
+            });
+        let mut add = |id: VolumeId, problem: Problem, nodes: &BTreeSet<NodeId>| {
+            let affected = self.problems.entry(problem).or_default();
+            affected.0.insert(id);
+            affected.1.extend(nodes.iter().copied());
+            if let Some(volume) = self.volumes.get_mut(&id) {
+                volume.health = volume.health.max(Verdict::Degraded);
+                if problem == Problem::CopiesWithoutMetadata {
+                    volume.behind.extend(nodes);
+                }
+            }
+        };
+        for (id, policy) in state.catalog.policies() {
+            if policy.is_encrypted() {
+                // A volume without a pool has no files yet.
+                let is_exposed = !plain.is_empty() && !state.is_pool_pending(id);
+                for problem in is_exposed
+                    .then_some(Problem::PlainMetadata)
+                    .into_iter()
+                    .chain(lacking)
+                {
+                    add(id, problem, &plain);
+                }
+            } else if policy.replicas == Replicas::All
+                && state.catalog.get(id).is_some_and(|it| it.phase.is_live())
+            {
+                let barred = state
+                    .plain_nodes()
+                    .filter(|it| !state.has_tag(*it, state.metadata_tag()));
+                let nodes = BTreeSet::from_iter(
+                    barred.filter(|it| state.has_tag(*it, policy.disks.as_deref())),
+                );
+                if !nodes.is_empty() {
+                    add(id, Problem::CopiesWithoutMetadata, &nodes);
+                }
+            }
+        }
     }
 
     /// Those that read from a pool too.
@@ -202,7 +260,12 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
 
     /// Borrowed data on other disks degrades only its reader: it has all its replicas, and there is no repair to wait for.
     pub(super) fn is_ok(&self) -> bool {
-        !self.lacks_replicas && self.problems.keys().all(|it| *it == Problem::Borrowed)
+        // Below level 11 the repair of plain metadata is the upgrade, which may wait for the cluster to be healthy.
+        let awaits_upgrade = self.survey.state.level < Level::ENCRYPTED_METADATA;
+        let is_local = |it: &Problem| {
+            *it >= Problem::Borrowed || *it == Problem::PlainMetadata && awaits_upgrade
+        };
+        !self.lacks_replicas && self.problems.keys().all(is_local)
     }
 
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
@@ -248,6 +311,10 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 },
                 Problem::CopiesBehind => HealthReason::CopiesBehind { volumes, nodes },
                 Problem::Borrowed => HealthReason::BorrowedData { volumes },
+                Problem::PlainMetadata => HealthReason::PlainMetadata { volumes, nodes },
+                Problem::CopiesWithoutMetadata => {
+                    HealthReason::CopiesWithoutMetadata { volumes, nodes }
+                }
             });
         }
         let members = survey.nodes.iter().filter(|it| it.takes_copies).count();
@@ -357,12 +424,12 @@ fn live_readers(state: &MasterState, pool: VolumeId) -> impl Iterator<Item = (Vo
     })
 }
 
-/// The volumes that read from the pools with these goals, if there are any.
+/// The volumes that read from these pools, if there are any.
 pub(super) fn volume_names(
     state: &MasterState,
-    goals: impl Iterator<Item = Goal>,
+    pools: impl Iterator<Item = VolumeId>,
 ) -> Option<List<Name>> {
-    let pools = SortedSet::from_iter(goals.filter_map(|it| it.pool));
+    let pools = SortedSet::from_iter(pools);
     let readers =
         SortedMap::from_iter(pools.into_iter().flat_map(|pool| live_readers(state, pool)));
     let names = Vec::from_iter(readers.into_values().map(|name| Name(name.into())));

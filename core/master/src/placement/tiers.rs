@@ -64,8 +64,9 @@ impl Layout {
     /// Plans a move of a replica to a node with the required tag, or to an SSD if that has no drawback.
     pub(crate) fn match_disks(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];
-        if !known.prefers_ssd {
-            return self.find_move(group, |from| !self.is_in_tier(group, from), |_| true);
+        let into_tier = self.find_move(group, |from| !self.is_in_tier(group, from), |_| true);
+        if into_tier.is_some() || !known.prefers_ssd {
+            return into_tier;
         }
         let on_ssds = self
             .others(group, None)

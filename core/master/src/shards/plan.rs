@@ -85,6 +85,7 @@ pub(super) fn unsealed_pools(state: &MasterState) -> Vec<VolumeId> {
     pools.retain(|_, it| {
         let own = state.catalog.policy(it.volume);
         let may_seal = own.is_none_or(Policy::allows_sealing)
+            && it.disks.is_none()
             && !it.is_everywhere
             && it.replicas <= replicas_max;
         !may_seal && !planted!("sealing_ignores_policy")

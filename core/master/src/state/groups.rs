@@ -12,6 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::split::Measure;
 use polyfs_schema::split::{Birth, Seat, Split};
 
+use super::encryption::holds_metadata;
 use super::{Group, MasterState, Move, RecordId, Replica};
 use crate::entry::{Reply, Role, Why};
 use crate::events::Topic;
@@ -90,7 +91,8 @@ impl MasterState {
         let is_late = known.version != decided_on && !planted!("late_move_applied");
         let leaves = instead_of.and_then(|from| Some((from, known.replicas.get(&from)?.node)));
         let has_replica = known.replicas.values().any(|placed| placed.node == node);
-        if is_late || has_replica || instead_of.is_some() != leaves.is_some() {
+        let is_barred = holds_metadata(known) && !self.has_tag(node, self.metadata_tag());
+        if is_late || has_replica || is_barred || instead_of.is_some() != leaves.is_some() {
             return Reply::NotFound;
         }
         let Reply::Placed(to) = self.place(group, node) else {

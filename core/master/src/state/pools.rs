@@ -15,6 +15,7 @@ use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
+use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::planted;
 use polyfs_schema::pool::{
     FirstRegion, Policy, PolicyError, PoolEntry, PoolList, PoolPhase, Replicas,
@@ -126,8 +127,14 @@ fn effective_policy(state: &MasterState, owner: VolumeId, default: usize) -> Poo
     }
     let volume = deciding_reader(state, owner, &readers).unwrap_or(owner);
     let Policy {
-        disks, is_local, ..
+        mut disks,
+        is_local,
+        ..
     } = state.catalog.policy(volume).cloned().unwrap_or_default();
+    if state.level >= Level::ENCRYPTED_METADATA && readers.iter().any(|id| state.is_encrypted(*id))
+    {
+        disks = Some(ENCRYPTED.into());
+    }
     let demands = || readers.iter().map(|id| replicas_of(state, *id));
     let counts = demands().map(|demand| match demand {
         Replicas::Count(count) => usize::from(count),

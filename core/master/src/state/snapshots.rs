@@ -2,13 +2,12 @@
 
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Cause, Name};
-use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError, Trim};
+use polyfs_schema::snapshot::{COPY_PREFIX, Holder, SnapshotEntry, SnapshotError, Trim};
 use polyfs_schema::volume::Phase;
 
 use super::MasterState;
 use crate::entry::Reply;
 use crate::events::Topic;
-use crate::volume::staged::SNAPSHOT_PREFIX;
 
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
     if let SnapshotEntry::Trim(trim) = &entry {
@@ -31,9 +30,7 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
             .snapshots
             .get(id)
             .filter(|it| !it.is_temporary && it.interval().is_none())
-            .filter(|it| {
-                state.level < Level::COPY_HISTORY || !it.name.starts_with(SNAPSHOT_PREFIX)
-            });
+            .filter(|it| state.level < Level::COPY_HISTORY || !it.name.starts_with(COPY_PREFIX));
         removed =
             named
                 .zip(state.catalog.get(id.volume))

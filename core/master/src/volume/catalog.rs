@@ -13,7 +13,6 @@ use core::time::Duration;
 use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::clone::{CloneRecord, CopyProgress, ImportSeal};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::pool::{POOLS_MAX, Policy, PoolPhase, PoolRecord};
@@ -22,10 +21,10 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::claim::Claim;
-use polyfs_schema::volume::declaration::Declaration;
+use polyfs_schema::volume::declaration::{Declaration, opens_snapshot_dir};
 use polyfs_schema::volume::space::SnapshotLimit;
 use polyfs_schema::volume::{
-    Phase, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
 use polyfs_schema::writer::WriterEpoch;
 
@@ -283,11 +282,25 @@ impl Catalog {
         self.settings.get(&id).copied().unwrap_or_default()
     }
 
-    /// Gives `default` the settings of a new volume, in a cluster that bootstraps at this level.
-    pub fn bootstrap(&mut self, level: Level) {
-        let settings =
-            VolumeSettings::default().with(Setting::SnapshotDir, level >= Level::SNAPSHOT_DIR);
-        self.configure(VolumeId::DEFAULT, settings);
+    /// Restricts each `.snapshots` to root, unless its volume's declaration opens it.
+    pub(crate) fn close_snapshot_dirs(&mut self) {
+        for (id, settings) in self.settings.iter_mut() {
+            let (closed, declared) = (
+                settings.with_snapshot_dir_closed(),
+                self.declarations.get(id),
+            );
+            if closed != *settings && !declared.is_some_and(|it| opens_snapshot_dir(&it.options)) {
+                *settings = closed;
+                // A command that has read the old settings must not write them back.
+                if let Some(record) = self
+                    .records
+                    .get_mut(id)
+                    .filter(|it| it.phase == Phase::Ready)
+                {
+                    record.revision += 1;
+                }
+            }
+        }
     }
 
     pub(crate) fn stored_settings(&self) -> impl Iterator<Item = (VolumeId, VolumeSettings)> {
@@ -592,7 +605,7 @@ fn transition(
 #[cfg(test)]
 mod tests {
     use polyfs_schema::place::Salt;
-    use polyfs_schema::volume::VolumeOptions;
+    use polyfs_schema::volume::{Setting, VolumeOptions};
 
     use super::*;
     use VolumeChange::{Activate, Forget, Purge, Remove, Restore};

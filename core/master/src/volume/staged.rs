@@ -4,8 +4,6 @@ use polyfs_schema::volume::VolumeRecord;
 
 /// Separates the stem of the final name from a nonce of 16 hexadecimal digits.
 pub const INFIX: &str = ".importing-";
-/// Starts the names of the snapshots that a copy takes of its source.
-pub const SNAPSHOT_PREFIX: &str = "volume-copy-";
 
 /// The stem of the name that a staged volume is meant to get.
 #[must_use]

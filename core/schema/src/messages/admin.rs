@@ -75,6 +75,8 @@ messages! {
             "{replicas} replicas need {replicas} machines, and the nodes for this volume are on {machines}: the loss of one machine can make it unavailable";
         FewZones { tag: Name, zones: usize } = "few_zones",
             "the nodes with the tag {tag} are in only {zones} of the zones: the loss of one zone can make the volume unavailable";
+        PlainCopies { nodes: List<NodeId> } = "plain_copies",
+            "the plain nodes {nodes} get no metadata while a volume has --disks encrypted, so their copies for --replicas all cannot be mounted alone";
         NodeRunning { node: NodeId } = "node_running", "{node} is running; drain it instead";
         LevelTooLow { needed: Level } = "level_too_low", "this needs feature level {needed}; upgrade all nodes and mounts first";
         StopsSoleRelay { node: NodeId, peer: NodeId } = "stops_sole_relay",

@@ -112,6 +112,10 @@ messages! {
             "the copy-only nodes {nodes} keep their votes until other nodes take them: if this lasts, add a node, restart them without --copy-only, or accept fewer voters with `polyfs node drain NODE --force`";
         BorrowedData { volumes: List<Name> } = "borrowed_data",
             "some data of {volumes} is shared with other volumes, and stays on their disks: to store all of a volume under its own policy, copy it with `polyfs volume copy NAME`";
+        PlainMetadata { volumes: List<Name>, nodes: List<NodeId> } = "plain_metadata",
+            "names and small files of {volumes} can be on {nodes}, whose disks are not encrypted: they move to encrypted nodes from feature level 11, if enough of those run. Then replace these nodes with empty ones, and erase their disks";
+        CopiesWithoutMetadata { volumes: List<Name>, nodes: List<NodeId> } = "copies_without_metadata",
+            "the copies of {volumes} on {nodes} have no metadata, and cannot be mounted alone, while a volume has --disks encrypted: encrypt those nodes";
         DiskSlow { millis: u64, node: NodeId, address: String } = "disk_slow",
             "disk operations take {millis} ms on node {node} at {address}, much longer than on its peers, so leaders avoid it: check that disk";
         NetworkSlow { millis: u64, node: NodeId, address: String } = "network_slow",

@@ -37,7 +37,7 @@ impl SnapshotTable {
     ) -> Option<Vec<SnapshotName>> {
         let is_on = settings.shows_snapshots() || crate::planted!("snapshot_dir_always_on");
         let all = self.snapshots.values();
-        let shown = all.filter(|it| !it.is_temporary && name.is_none_or(|name| name == it.name));
+        let shown = all.filter(|it| name.is_none_or(|name| name == it.name) && !it.is_internal());
         let entry = |it: &SnapshotInfo| SnapshotName {
             id: it.id,
             name: it.name.clone(),

@@ -11,6 +11,8 @@ use crate::time::Timestamp;
 pub const OPTIONS_MAX: usize = 64;
 /// The most bytes in all its keys and values.
 pub const OPTIONS_BYTES_MAX: usize = 2048;
+/// The option for `.snapshots`.
+pub const SNAPSHOT_DIR: &str = "snapshot-dir";
 /// A declaration that is further ahead of the master's clock was dated by a wrong one.
 const AHEAD_SECONDS_MAX: i64 = 3600;
 
@@ -20,7 +22,7 @@ const AHEAD_SECONDS_MAX: i64 = 3600;
 pub struct Declaration {
     /// When it was deployed, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The keys and values. The master does not interpret them.
+    /// The keys and values. The master interprets only [`SNAPSHOT_DIR`], when it raises the feature level.
     pub options: BTreeMap<String, String>,
 }
 
@@ -47,4 +49,13 @@ impl Declaration {
         let stored_seconds = (stored.time_ms / 1000).cast_signed();
         self.time_ms >= stored.time_ms || stored_seconds - AHEAD_SECONDS_MAX > now.seconds
     }
+}
+
+/// Whether the options of a stack or the parameters of a StorageClass open `.snapshots` to every user.
+#[must_use]
+pub fn opens_snapshot_dir(options: &BTreeMap<String, String>) -> bool {
+    options.iter().any(|(key, value)| {
+        let mut words = ["", "on", "true", "t", "yes", "y", "1"].into_iter();
+        key.replace('_', "-") == SNAPSHOT_DIR && words.any(|it| value.eq_ignore_ascii_case(it))
+    })
 }

@@ -28,15 +28,19 @@ pub enum Setting {
     DeferredMetadata = 0,
     /// The cluster admits one writable mount, and each new one fences its predecessor. Level 8.
     Exclusive = 1,
-    /// Mounts show the snapshots in `.snapshots`. New volumes have it on. Level 9.
+    /// Mounts show the snapshots in `.snapshots`. Level 9.
     SnapshotDir = 2,
     /// Mounts show `.snapshots`, and only root may enter it. Set it in place of [`Self::SnapshotDir`], so that a release
-    /// that does not know it shows nothing. Level 10.
+    /// that does not know it shows nothing. Level 10. Only an upgrade sets both.
     RootSnapshotDir = 3,
     /// Mounts raise inotify events for the changes of other mounts. Level 10; from level 11, they do so anyway.
     Notify = 4,
     /// They raise none, unless [`Self::Notify`] is on. A release that does not know it raises none either.
     NoNotify = 8,
+    /// In a backup: the cluster had feature level 11, so [`Self::SnapshotDir`] was a choice and not the default.
+    ChosenSnapshotDir = 16,
+    /// In a backup: the volume had `--disks encrypted`. That must outlast the loss of the file with its policy.
+    HadEncryptedDisks = 17,
 }
 
 impl VolumeSettings {
@@ -57,6 +61,18 @@ impl VolumeSettings {
     pub fn notifies(self, level: crate::level::Level) -> bool {
         let is_default = level >= crate::level::Level::MOUNT_LOGS && !self.has(Setting::NoNotify);
         is_default || self.has(Setting::Notify)
+    }
+
+    /// Restricts a `.snapshots` that may be on only by the default of an earlier release.
+    #[must_use]
+    pub const fn with_snapshot_dir_closed(self) -> Self {
+        self.with(Setting::RootSnapshotDir, self.shows_snapshots())
+    }
+
+    /// Whether [`Self::with_snapshot_dir_closed`] has restricted `.snapshots`, and no command has chosen its access since.
+    #[must_use]
+    pub const fn is_snapshot_dir_closed(self) -> bool {
+        self.has(Setting::SnapshotDir) && self.has(Setting::RootSnapshotDir)
     }
 
     /// Turns a setting on or off.

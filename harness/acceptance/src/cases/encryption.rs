@@ -28,6 +28,13 @@ pub(super) const CONVERSION: TestCase = TestCase {
     ..IMAGE
 };
 
+pub(super) const VOLUME: TestCase = TestCase {
+    id: "encryption-volume",
+    title: "plain nodes hold no name or byte of a volume with --disks encrypted",
+    run: |context| script(context, "encryption.py", &["volume"]),
+    ..IMAGE
+};
+
 pub(super) const GOCRYPTFS: TestCase = TestCase {
     id: "encryption-gocryptfs",
     title: "gocryptfs on an exclusive volume survives a takeover, and the nodes store no plain text",

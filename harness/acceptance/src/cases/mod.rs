@@ -144,6 +144,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &notifications::FAULTS,
     &encryption::IMAGE,
     &encryption::KEYS,
+    &encryption::VOLUME,
     &encryption::GOCRYPTFS,
     &trace::TRACE,
     &shares::SMB,

@@ -10,7 +10,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::security::{Principal, PublicKey};
-use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::snapshot::{RECOVERED_PREFIX, VolumeEra};
 use polyfs_schema::volume::Quota;
 use polyfs_schema::volume::declaration::Declaration;
 
@@ -190,7 +190,11 @@ impl Workload {
         if mode == Mode::Write && self.volumes[&id].is_exclusive {
             self.unmount(id).await;
         }
-        let principal = self.principal(id).await;
+        let principal = match mode {
+            // It may have been a backup's, so no token reads it.
+            Mode::Snapshot(name) if name.starts_with(RECOVERED_PREFIX) => Principal::Cluster,
+            _ => self.principal(id).await,
+        };
         self.volume(id).was_mounted |= !matches!(mode, Mode::Snapshot(_));
         let name = &self.volumes[&id].name;
         let mount = Mount::open_when_free(&self.cluster, principal, name, mode).await;

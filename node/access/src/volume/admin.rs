@@ -15,7 +15,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_RENEWAL;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Salt;
-use polyfs_schema::pool::Policy;
+use polyfs_schema::pool::{Policy, PolicyError};
 use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{
     Phase, Quota, Setting, SettingChoices, VolumeChange, VolumeEntry, VolumeError, VolumeInfo,
@@ -27,6 +27,9 @@ use crate::Access;
 
 /// Covers an election, and the new master's wait for usage reports.
 const TIMEOUT: Duration = Duration::from_secs(12);
+/// How long the creation of an encrypted volume waits for the metadata to leave the plain nodes.
+const METADATA_MOVE_TIMEOUT: Duration = Duration::from_secs(120);
+const METADATA_MOVE_POLL: Duration = Duration::from_millis(500);
 
 /// Lists all volumes, removed ones included, oldest first.
 ///
@@ -96,7 +99,7 @@ pub async fn create<R: Runtime>(
 }
 
 /// [`create`] with settings turned on or off. Unless they choose a metadata mode, a new exclusive volume defers metadata, and
-/// any other follows the cluster's `default_metadata`. From feature level 9, `.snapshots` is on by default. An existing
+/// any other follows the cluster's `default_metadata`. An existing
 /// volume keeps its settings.
 ///
 /// # Errors
@@ -144,10 +147,16 @@ pub(super) async fn create_any<R: Runtime>(
         },
     };
     let settings = initial_settings(access, choices).await?;
-    let preferred = choices.over(settings.with(Setting::SnapshotDir, true));
-    let volume = match propose(access, entry(preferred)).await {
-        Err(VolumeError::SnapshotDirUnsupported) => propose(access, entry(settings)).await?,
-        created => created?,
+    let deadline = access.runtime().now().mono + METADATA_MOVE_TIMEOUT;
+    let volume = loop {
+        match propose(access, entry(settings)).await {
+            Err(VolumeError::Policy(PolicyError::MetadataMoving))
+                if access.runtime().now().mono < deadline =>
+            {
+                access.runtime().sleep(METADATA_MOVE_POLL).await
+            }
+            created => break created?,
+        }
     };
     if !volume.is_live() {
         return Err(VolumeError::Conflict(name.into()));

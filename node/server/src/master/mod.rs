@@ -233,9 +233,10 @@ impl<R: Runtime> Master<R> {
                 None
             }
             MasterRequest::JoinCopyOnly(joiner) => self.join(Entry::JoinCopyOnly(joiner)).await,
-            MasterRequest::Operator(request) => {
-                self.operate(request).await.map(MasterReply::Operator)
-            }
+            MasterRequest::Operator(request) => self
+                .operate(token, request)
+                .await
+                .map(MasterReply::Operator),
         }
     }
 
@@ -309,7 +310,11 @@ impl<R: Runtime> Master<R> {
         (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
     }
 
-    async fn operate(self: &Arc<Self>, request: Request) -> Option<Answer> {
+    async fn operate(
+        self: &Arc<Self>,
+        token: Option<PublicKey>,
+        request: Request,
+    ) -> Option<Answer> {
         // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
         // Hosts are listed without a quorum too.
         if !matches!(
@@ -335,7 +340,7 @@ impl<R: Runtime> Master<R> {
                     .await
                     .map(Answer::Volume)
             }
-            Request::Snapshot(request) => snapshots::respond(&self.leader, request)
+            Request::Snapshot(request) => snapshots::respond(&self.leader, token, request)
                 .await
                 .map(Answer::Snapshot),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),

@@ -20,6 +20,8 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(80);
 const GRACE: Duration = Duration::from_millis(600);
 /// The time for each attempt. The first is long enough to notice a dead node, and the later ones allow for slow disks.
 const ATTEMPT_SECONDS: [u64; 3] = [6, 20, 60];
+/// The time for a leader to report a learner that it was adding while the master unplaced it.
+const STRAY_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How long a request waits for its pool. Its sender then retries.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -38,7 +40,11 @@ pub(super) fn resolve<R: Runtime>(
         };
         let domains = controller.check_domains(&state, &request);
         let resolved = resolve_policy(&state, request, &place)
-            .and_then(|it| domains.map(|()| it).map_err(VolumeError::Policy));
+            .and_then(|it| domains.map(|()| it).map_err(VolumeError::Policy))
+            .and_then(|it| {
+                let encryption = controller.check_encryption(&state, &it);
+                encryption.map(|()| it).map_err(VolumeError::Policy)
+            });
         (!is_early.get()).then_some(resolved)
     })?
 }
@@ -60,7 +66,10 @@ pub(super) async fn wait<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> 
 pub(super) fn start_pending<R: Runtime>(master: &Arc<MasterLeader<R>>) {
     let Some(state) = master.state() else { return };
     for (&id, pool) in state.catalog.pools() {
-        if pool.phase != PoolPhase::Active && master.pool_starters.lock().insert(id) {
+        if pool.phase != PoolPhase::Active
+            && !state.awaits_encrypted_metadata(id)
+            && master.pool_starters.lock().insert(id)
+        {
             let owned = Arc::clone(master);
             master.context.runtime().spawn(async move {
                 start(&owned, id).await;
@@ -77,6 +86,13 @@ fn pending<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> Option<PoolRec
 }
 
 async fn start<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> Option<()> {
+    if master.state()?.is_new_beside_plain_nodes(id) {
+        master.context.runtime().sleep(STRAY_REPORT_DELAY).await;
+        let state = master.state()?;
+        if master.with_term(|it, now| it.controller.has_stray_metadata(now.mono, &state))? {
+            return None;
+        }
+    }
     for seconds in ATTEMPT_SECONDS {
         let (state, policy) = (master.state()?, pending(master, id)?.policy);
         let nodes =

@@ -15,6 +15,7 @@ use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::place::Ino;
+use polyfs_schema::security::PublicKey;
 use polyfs_schema::snapshot::{
     Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotReply,
     SnapshotRequest, VolumeEra,
@@ -62,6 +63,7 @@ pub(super) fn opened(
 
 pub(super) async fn respond<R: Runtime>(
     master: &Arc<MasterLeader<R>>,
+    token: Option<PublicKey>,
     request: SnapshotRequest,
 ) -> Option<SnapshotReply> {
     let state = master.state().filter(|it| it.level >= Level::SNAPSHOTS)?;
@@ -82,7 +84,9 @@ pub(super) async fn respond<R: Runtime>(
         }
         SnapshotRequest::Mount { session, name } => {
             let volume = state.sessions.get(&session)?.volume;
-            SnapshotReply::Snapshot(match state.snapshots.table(volume).named(&name).cloned() {
+            let named = state.snapshots.table(volume).named(&name);
+            let visible = named.filter(|it| token.is_none() || !it.is_internal());
+            SnapshotReply::Snapshot(match visible.cloned() {
                 Some(found) => propose(
                     master,
                     SnapshotEntry::Pin(found.id, Holder::Session(session)),

@@ -14,6 +14,7 @@ use polyfs_master::volume::{Expiry, Sweep, listing};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::master_rpc::MasterReply;
+use polyfs_schema::pool::PolicyError;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeReply, VolumeRequest,
@@ -202,6 +203,9 @@ async fn commit<R: Runtime>(
         // An unfinished clone accepts new options, but only its copier activates it.
         Ok((id, record)) if is_change && master.state()?.catalog.clones().contains_key(&id) => {
             Ok((id, record))
+        }
+        Ok((id, _)) if !is_change && master.state()?.awaits_encrypted_metadata(id) => {
+            Err(VolumeError::Policy(PolicyError::MetadataMoving))
         }
         Ok((id, record)) if record.phase == Phase::Creating => {
             pools::start_pending(master);

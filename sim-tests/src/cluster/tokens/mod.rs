@@ -3,6 +3,7 @@
 mod cut_off;
 mod probe;
 mod shards;
+mod snapshots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 
 pub use self::cut_off::check_cut_off_follower;
 use self::probe::{Contents, FILE, Probe, ask_master};
+pub use self::snapshots::check_internal_snapshots;
 use super::{Cluster, Fault, POLL_INTERVAL, Plan, Run, programs};
 use crate::file::File;
 

@@ -16,7 +16,10 @@ use crate::{Resumable, Sink, Source};
 
 /// Reads a directory, and the filesystems mounted below it. A file that changes meanwhile fails the copy.
 pub fn reader(path: &Path) -> io::Result<Box<dyn Source>> {
-    Ok(Box::new(Walker(reader::LocalTree::open(path)?)))
+    Ok(Box::new(Walker::new(
+        reader::LocalTree::open(path)?,
+        Vec::new(),
+    )))
 }
 
 /// Writes into a directory, which is created or must be empty. It is private to the caller until the root's own entry

@@ -18,11 +18,14 @@ pub use self::update::{Progress, Updater};
 use crate::extract::Extractor;
 use crate::resume::Marker;
 use crate::walk::Walker;
-use crate::{Resumable, Sink, Source};
+use crate::{EntryPath, Resumable, Sink, Source};
 
-/// Reads the tree below `root`. It must not change, so the client should be one of a snapshot.
-pub fn reader(client: ClientHandle, root: Ino) -> Box<dyn Source> {
-    Box::new(Walker(reader::VolumeTree(Session::new(client, root))))
+/// Reads the tree below `root`, or only the `selected` paths if there are any. It must not change, so the client should be one of a snapshot.
+pub fn reader(client: ClientHandle, root: Ino, selected: Vec<EntryPath>) -> Box<dyn Source> {
+    Box::new(Walker::new(
+        reader::VolumeTree(Session::new(client, root)),
+        selected,
+    ))
 }
 
 /// Writes into the empty directory `root`. The owner, group and mode in `options` override those of the root's entry.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_docker::declared::{Declared, Source};
 use polyfs_schema::host::UnappliedCause;
-use polyfs_schema::volume::declaration::Declaration;
+use polyfs_schema::volume::declaration::{Declaration, SNAPSHOT_DIR};
 use polyfs_supervisor::options::{DATABASE, FROM, PRESET, is_database};
 
 use super::state::{VolumeState, default_value};
@@ -105,7 +105,10 @@ impl Context {
     fn unedited(&self, new: &Declared, key: &str, value: &str) -> Option<UnappliedCause> {
         let is_unknown = self.last.is_none() && self.created_ms < self.since_ms;
         let last = self.last_value(key).map(|it| self.state.with(key, it));
-        if is_unknown || new.time_ms < self.since_ms {
+        if self.state.settings.is_snapshot_dir_closed() && key.replace('_', "-") == SNAPSHOT_DIR {
+            // The upgrade has restricted it before this declaration was recorded.
+            None
+        } else if is_unknown || new.time_ms < self.since_ms {
             Some(UnappliedCause::PredatesUpgrade)
         } else {
             let is_same = last == Some(self.state.with(key, value));
@@ -290,6 +293,14 @@ mod tests {
                 "{after}"
             );
         }
+    }
+
+    #[test]
+    fn a_stack_reopens_the_snapshot_dir_that_the_upgrade_has_restricted() {
+        let mut it = volume("snapshot-dir=on");
+        (it.since_ms, it.state.settings) = (5, it.state.settings.with_snapshot_dir_closed());
+        assert_eq!(deploy(&mut it, stack(), 2, "snapshot-dir=on"), []);
+        assert_eq!(it.state, volume("snapshot-dir=on").state);
     }
 
     #[test]

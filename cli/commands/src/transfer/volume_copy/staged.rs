@@ -3,10 +3,10 @@
 use polyfs_access::snapshot;
 use polyfs_access::volume::{self, policy, staging};
 use polyfs_cli_support::output;
-use polyfs_master::volume::staged::{INFIX, SNAPSHOT_PREFIX, staged_for};
+use polyfs_master::volume::staged::{INFIX, staged_for};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
-use polyfs_schema::snapshot::SnapshotInfo;
+use polyfs_schema::snapshot::{COPY_PREFIX, SnapshotInfo};
 use polyfs_schema::volume::{Phase, Setting, VolumeError, VolumeInfo, VolumeOptions};
 
 use super::passes::Plan;
@@ -17,12 +17,12 @@ use crate::transfer::failure;
 const DIGEST_BITS: u32 = 40;
 
 pub(super) fn snapshot_name(staged: VolumeId, nonce: u64) -> String {
-    format!("{SNAPSHOT_PREFIX}{}-{nonce:016x}", staged.0)
+    format!("{COPY_PREFIX}{}-{nonce:016x}", staged.0)
 }
 
 /// The staged volume for which a snapshot was taken.
 pub(super) fn owner_of(snapshot: &SnapshotInfo) -> Option<VolumeId> {
-    let (id, nonce) = (snapshot.name.strip_prefix(SNAPSHOT_PREFIX)?).split_once('-')?;
+    let (id, nonce) = (snapshot.name.strip_prefix(COPY_PREFIX)?).split_once('-')?;
     let (id, nonce) = (
         VolumeId(id.parse().ok()?),
         u64::from_str_radix(nonce, 16).ok()?,
@@ -87,10 +87,16 @@ pub(super) async fn find_or_create(
     remove_unused_snapshots(access, plan.source.id).await;
     crate::policy::check(name, wanted)?;
     match volume::find(access, &staged).await {
-        Ok(found) if found.record.phase == Phase::Ready && found.id.pool().is_some() => {
-            return Ok(found);
+        Ok(found) => {
+            // A copy that began on plain disks starts again.
+            let suits = |it: Policy| it.is_encrypted() || !wanted.is_encrypted();
+            if found.record.phase == Phase::Ready
+                && policy::get(access, found.id).await?.is_some_and(suits)
+            {
+                return Ok(found);
+            }
+            staging::discard(access, &found).await?;
         }
-        Ok(found) => staging::discard(access, &found).await?,
         Err(VolumeError::NotFound(_)) => {}
         Err(error) => return Err(error.into()),
     }

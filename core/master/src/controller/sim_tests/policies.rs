@@ -17,6 +17,7 @@ use super::elastic::{Content, REGION_SIZE};
 use super::world::{Group, World};
 use super::{join, stable};
 use crate::entry::Reply;
+use crate::state::encryption::holds_metadata;
 use crate::status::{ClusterStatus, may_hold_last_replica};
 
 fn policy(replicas: Replicas, disks: Option<&str>) -> Policy {
@@ -122,6 +123,9 @@ impl World {
 
     /// The tag that a group requires.
     pub(super) fn disks(&self, group: GroupId) -> Option<&str> {
+        if (self.state.groups.get(&group)).is_some_and(holds_metadata) {
+            return self.state.metadata_tag();
+        }
         let decider = self.state.pool_policy(self.pool(group)?)?.volume;
         let record = self.state.catalog.get(decider);
         record.filter(|it| it.phase.is_live())?;
