@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Self
 
 PART, BINARY, WAYPOINT, SCRATCH, *NODE = sys.argv[1:]
 DATA = os.urandom(200_000)
@@ -27,7 +28,9 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 MS_REMOUNT, MNT_FORCE, MNT_DETACH = 32, 1, 2
 THREADS = ThreadPoolExecutor(8)
 # Started early, because a new child would flush the files that it inherits.
-SHELL = subprocess.Popen(["sh"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+SHELL = subprocess.Popen(
+    ["sh"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+)
 # The kernel's own method, and the one for kernels before 6.18.
 METHODS = ("", "page") if NODE else ("",)
 HAS_SYNCFS = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 18)
@@ -54,18 +57,32 @@ class Mount:
     def __init__(self, method: str, *flags: str, prefix: tuple[str, ...] = ()) -> None:
         self.point = Path(tempfile.mkdtemp(dir=SCRATCH))
         self.log = self.point.with_suffix(".log")
-        command = [*prefix, BINARY, "mount", str(self.point), "--waypoint", WAYPOINT, "--wait", "90", *flags]
+        command = [
+            *prefix,
+            BINARY,
+            "mount",
+            str(self.point),
+            "--waypoint",
+            WAYPOINT,
+            "--wait",
+            "90",
+            *flags,
+        ]
         with self.log.open("w") as log:
             environment = {**os.environ, "POLYFS_MOUNT_SYNC": method}
-            self.keeper = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment)
-        assert self.keeper.stdout and self.keeper.stdout.readline(), self.log.read_text()
+            self.keeper = subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=log, env=environment
+            )
+        assert self.keeper.stdout and self.keeper.stdout.readline(), (
+            self.log.read_text()
+        )
         table = Path(f"/proc/{self.keeper.pid}/mountinfo").read_text().splitlines()
         [line] = [line.split() for line in table if f" {self.point} " in line]
         self.device, (self.type, self.source) = line[2], line[-3:-1]
         self.attachment = self.loop_attachment()
         self.files: list[int] = []
 
-    def __enter__(self) -> "Mount":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -75,7 +92,10 @@ class Mount:
                 os.close(file)
         LIBC.umount2(bytes(self.point), MNT_FORCE | MNT_DETACH)
         if self.attachment and not sys.exc_info()[0]:
-            until("the loop device is free", lambda: self.loop_attachment() != self.attachment)
+            until(
+                "the loop device is free",
+                lambda: self.loop_attachment() != self.attachment,
+            )
 
     def loop_attachment(self) -> int | None:
         """Differs for each use of a loop device."""
@@ -141,7 +161,11 @@ def outage() -> Iterator[None]:
             os.kill(int(NODE[0]), number)
         else:
             address = WAYPOINT.split(":")[0]
-            print(f"/busybox ip route {verb} blackhole {address}; echo $?", file=SHELL.stdin, flush=True)
+            print(
+                f"/busybox ip route {verb} blackhole {address}; echo $?",
+                file=SHELL.stdin,
+                flush=True,
+            )
             assert SHELL.stdout and SHELL.stdout.readline() == "0\n"
 
     switch(signal.SIGSTOP, "add")
@@ -162,7 +186,9 @@ def waits_out(write: Callable[[], object], call: Callable[[], int]) -> None:
     with outage():
         THREADS.submit(write).result(8)
         result = THREADS.submit(call)
-        assert not wait([result], 1).done, f"{call} returned {result.result()} in an outage"
+        assert not wait([result], 1).done, (
+            f"{call} returned {result.result()} in an outage"
+        )
     assert result.result(60) == 0
 
 
@@ -242,7 +268,10 @@ def mount_without_a_loop_device(method: str) -> None:
 def calls_give_up(method: str) -> None:
     """In one long outage. Only syncfs(2) waits it out, where the kernel tells it from sync(2)."""
     with ExitStack() as stack:
-        mounts = [stack.enter_context(exclusive(method, "--timeout", "never")) for _ in range(6)]
+        mounts = [
+            stack.enter_context(exclusive(method, "--timeout", "never"))
+            for _ in range(6)
+        ]
         synced, single, unmounted, later, crashed, abandoned = mounts
         files = [mount.create() for mount in (synced, single, later)]
         change = unmounted.own_directory()
@@ -257,21 +286,28 @@ def calls_give_up(method: str) -> None:
             lookup = THREADS.submit((crashed.point / "none").exists)
             syncfs = THREADS.submit(single.syncfs)
             bounded = [
-                THREADS.submit(call) for call in (synced.sync, crashed.sync, unmounted.unmount)
+                THREADS.submit(call)
+                for call in (synced.sync, crashed.sync, unmounted.unmount)
             ]
             assert not wait(bounded, 20).done
             assert THREADS.submit(abandoned.unmount).result(30) == 0
             assert [result.result(40) for result in bounded] == [0, 0, 0]
-            assert THREADS.submit(synced.sync).result(8) == 0, "a second call does not wait"
+            assert THREADS.submit(synced.sync).result(8) == 0, (
+                "a second call does not wait"
+            )
             if HAS_SYNCFS and not method:
-                assert THREADS.submit(later.sync).result(15) == 0, "the limits of several mounts overlap"
+                assert THREADS.submit(later.sync).result(15) == 0, (
+                    "the limits of several mounts overlap"
+                )
             print(f"gave up after {time.monotonic() - started:.0f} s")
             assert not lookup.done()
             if HAS_SYNCFS and not method:
                 assert not syncfs.done()
             else:
                 assert syncfs.result(30) == errno.EIO
-        assert all("gave up after" in it.log.read_text() for it in (synced, unmounted, crashed))
+        assert all(
+            "gave up after" in it.log.read_text() for it in (synced, unmounted, crashed)
+        )
         assert not lookup.result(90)
         assert syncfs.result(90) == (0 if HAS_SYNCFS and not method else errno.EIO)
         assert unmounted.keeper.wait(90) == 0, unmounted.log.read_text()
