@@ -64,8 +64,12 @@ pub(crate) fn discard(cx: &mut ContentContext<'_>, ino: Ino) {
     outage::discard_dirty(cx, ino, FsError::Io, LossCause::Fenced);
 }
 
-/// Lets the lease expire, because the cached size includes the discarded data.
+/// Lets the lease expire, because the cached size includes the discarded data. Only the open handles report the loss: the
+/// program's next run has lost nothing.
 pub(crate) fn resume(cx: &mut ContentContext<'_>, ino: Ino) {
+    cx.files.unreported.remove(&ino);
+    cx.files.barriers.take_loss(ino);
+    cx.files.unsaved.touch(ino);
     let now = cx.env.now.mono;
     if let Some(held) = &mut cx.files.file(ino).lease.held {
         held.until = held.until.min(now);

@@ -170,10 +170,7 @@ impl Reclaim {
             if !matches!(answer, Answer::Meta(Ok(_))) {
                 self.lost.insert(ino);
             }
-            if matches!(
-                answer,
-                Answer::Meta(Err(FsError::NotFound | FsError::Stale))
-            ) {
+            if *answer == Answer::Meta(Err(FsError::NotFound)) {
                 self.deleted.insert(ino);
             }
         } else if self.lost.contains(&ino) {

@@ -74,6 +74,8 @@ pub(crate) enum Probe {
     File(Ino),
     /// Does another mount hold an exclusive lock on the file?
     Lock(Ino),
+    /// Does the inode's region respond? Unlike the others, it waits for no lease holder.
+    Region(Ino),
     /// Has another mount added entries to the directory? They are listed from this position.
     Directory(Ino, Cookie, Place),
 }
@@ -87,6 +89,8 @@ pub(crate) struct Check {
     pub(crate) absent_from: Timestamp,
     pub(crate) waiting: SortedSet<Probe>,
     pub(crate) in_flight: SortedSet<Probe>,
+    /// When the regions of slow requests have shown that they respond, by inode.
+    pub(crate) reached: SortedMap<Ino, Instant>,
     /// The responses that are yet to be handled.
     pub(crate) responses: Vec<(Probe, Answer, Option<Route>)>,
     /// The attributes of the files that another mount has written.

@@ -221,8 +221,6 @@ pub(super) struct RetryState {
     pub(super) no_space_since: Option<Instant>,
     /// When a leader last asked for a retry.
     pub(super) busy: Option<Instant>,
-    /// When a leader first did so.
-    pub(super) first_busy: Option<Instant>,
     /// Flow control has not admitted it yet.
     pub(super) awaits_window: bool,
     /// It waits for news of this region's leader.

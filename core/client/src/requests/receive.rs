@@ -11,7 +11,7 @@ use polyfs_schema::request::{self, Answer, DataReply, MetaOp, Refusal, RequestBo
 use polyfs_schema::time::Instant;
 
 use super::context::RequestContext;
-use super::pending::{Flight, Follower, Owner, PendingRequest, wants_lease};
+use super::pending::{Flight, Follower, Owner, wants_lease};
 use super::{admission, transfers};
 use crate::ids::RequestId;
 use crate::metadata::views::ViewKey;
@@ -21,8 +21,6 @@ use crate::timers::Wake;
 
 /// A request refused for lack of space fails after this long, even if an earlier copy is in flight.
 const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A check waits this long for a lease holder without progress. The holder may be waiting for this mount, in a check of its own.
-const CHECK_STALL_MAX: Duration = Duration::from_secs(6);
 /// The number of redirects that a request follows without backoff.
 const REDIRECTS_MAX: u32 = 8;
 
@@ -156,10 +154,14 @@ fn on_refusal(
     let pending = cx.requests.open.get_mut(&id).expect("the caller looked");
     match refusal {
         Refusal::Fenced | Refusal::NoLease | Refusal::Changed => {
-            return Some(refused(id, refusal, flight.route(message, Bytes::new())));
-        }
-        Refusal::Busy if is_stalled_check(pending, now) => {
-            return Some(refused(id, refusal, flight.route(message, Bytes::new())));
+            let route = flight.route(message, Bytes::new());
+            return Some(RequestEvent::Completed {
+                id,
+                answer: Answer::Refused(refusal),
+                route,
+                views: None,
+                may_lease: false,
+            });
         }
         Refusal::SessionEnded if cx.session.live().is_some() => {
             return Some(RequestEvent::SessionEnded);
@@ -224,23 +226,6 @@ fn on_refusal(
         cx.requests.back_off(cx.env, id);
     }
     None
-}
-
-const fn refused(id: RequestId, refusal: Refusal, route: Route) -> RequestEvent {
-    RequestEvent::Completed {
-        id,
-        answer: Answer::Refused(refusal),
-        route,
-        views: None,
-        may_lease: false,
-    }
-}
-
-/// Counts a `Busy` refusal. Returns whether a check must stop waiting for the holder of the file's lease.
-fn is_stalled_check(pending: &mut PendingRequest, now: Instant) -> bool {
-    let since = *pending.retry.first_busy.get_or_insert(now);
-    matches!(pending.owner, Owner::Check(_))
-        && now.since(since.max(pending.retry.progress)) >= CHECK_STALL_MAX
 }
 
 /// Removes a request and frees its slot and window. `route` is `None` if it was given up.

@@ -30,6 +30,7 @@ use super::window::Window;
 use crate::env::Env;
 use crate::ids::RequestId;
 use crate::port::{CallId, MessageId};
+use crate::programs::state::Probe;
 use crate::routing::RegionMap;
 use crate::session::Session;
 use crate::timers::Wake;
@@ -152,8 +153,15 @@ impl Requests {
     }
 
     /// The open requests of the check after an absence.
-    pub(crate) fn of_check(&self) -> Vec<RequestId> {
-        self.matching(|it| matches!(it.owner, Owner::Check(_)))
+    /// Each comes with the time of its submission, or of the last progress of the lease holder that it waits for.
+    pub(crate) fn of_check(&self) -> Vec<(RequestId, Probe, Instant)> {
+        let of_request = |(id, it): (&RequestId, &PendingRequest)| {
+            let Owner::Check(probe) = it.owner else {
+                return None;
+            };
+            Some((*id, probe, it.submitted.max(it.retry.progress)))
+        };
+        self.open.iter().filter_map(of_request).collect()
     }
 
     /// The open requests that a call owns or shares.

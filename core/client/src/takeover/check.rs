@@ -3,12 +3,13 @@
 //! It needs no master: the regions' responses count as contact too, so an outage of the master alone stops no program.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{LEASE_TERM, SESSION_RENEWAL, SESSION_TERM};
+use polyfs_schema::limits::{LEASE_TERM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::place::{Cookie, Ino, Place};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaQuery, MetaReply, RequestBody};
@@ -29,6 +30,8 @@ use crate::routing::Route;
 
 /// Requests in flight, once anything has responded. Until then there is one.
 const WINDOW: usize = 64;
+/// Longer than a failover and the expiry of a lease take.
+const STALL_MAX: Duration = Duration::from_secs(5);
 const PAGE_ENTRIES: u32 = 256;
 /// A directory with no other mount's entry in this many pages counts as unshared.
 const PAGES_MAX: u32 = 64;
@@ -140,10 +143,11 @@ fn advance(parts: &mut Parts) {
     // An idle mount waits for the master, so that no request delays its unmount.
     let is_wanted = !parts.programs.is_absent || parts.requests.has_parked();
     if !is_wanted {
-        for id in parts.requests.of_check() {
+        for (id, ..) in parts.requests.of_check() {
             completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
         }
     }
+    drop_stalled(parts);
     let responses = parts
         .programs
         .check
@@ -177,9 +181,42 @@ fn advance(parts: &mut Parts) {
     }
 }
 
+/// Stops waiting for a lease holder that makes no progress although its region responds. It may be waiting for this mount, in a
+/// check of its own.
+fn drop_stalled(parts: &mut Parts) {
+    let now = parts.env.now.mono;
+    for (id, probe, since) in parts.requests.of_check() {
+        let (Probe::File(ino) | Probe::Directory(ino, ..), Some(check)) =
+            (probe, &mut parts.programs.check)
+        else {
+            continue;
+        };
+        match check
+            .reached
+            .get(&ino)
+            .filter(|at| **at >= since.max(check.since))
+        {
+            Some(at) if now.since(*at) >= STALL_MAX => {
+                completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
+                if let Some(check) = &mut parts.programs.check {
+                    check.responses.retain(|it| it.0 != probe);
+                    check.in_flight.remove(&probe);
+                }
+            }
+            None if now.since(since) >= REQUEST_DEADLINE
+                && check.in_flight.insert(Probe::Region(ino)) =>
+            {
+                submit(parts, Probe::Region(ino));
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
 fn submit(parts: &mut Parts, probe: Probe) {
     let (place, query) = match probe {
         Probe::File(ino) => (ino.place(), MetaQuery::GetAttr { ino }),
+        Probe::Region(ino) => (ino.place(), MetaQuery::ListXattr { ino }),
         Probe::Lock(ino) => {
             let lock = LockRange {
                 start: 0,
@@ -221,12 +258,17 @@ fn on_response(parts: &mut Parts, probe: Probe, answer: Answer, route: Option<&R
     check.in_flight.remove(&probe);
     let Some(route) = route.filter(|it| it.sent >= check.since && now < it.sent + SESSION_TERM)
     else {
-        check.waiting.insert(probe);
+        if !matches!(probe, Probe::Region(_)) {
+            check.waiting.insert(probe);
+        }
         return;
     };
     programs.present_until = programs.present_until.max(route.sent + SESSION_TERM);
     programs.is_absent = false;
     match (probe, answer) {
+        (Probe::Region(ino), _) => {
+            check.reached.insert(ino, now);
+        }
         (Probe::File(_), Answer::Meta(Ok(MetaReply::Inode { attr, .. }))) => on_attr(parts, attr),
         (Probe::Lock(ino), Answer::Meta(Ok(MetaReply::Lock(Some(_))))) => {
             let taken = programs.unverified_locks.extract_if(.., |it| it.0 == ino);
@@ -249,7 +291,7 @@ fn on_response(parts: &mut Parts, probe: Probe, answer: Answer, route: Option<&R
                 list(parts, dir, cookie, next);
             }
         }
-        // The file was deleted, or its holder does not respond.
+        // The file was deleted.
         _ => {}
     }
 }

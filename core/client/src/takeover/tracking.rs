@@ -179,7 +179,7 @@ pub(crate) fn on_reply(parts: &mut Parts, id: CallId, outcome: &mut Outcome) {
         (Effect::Open(_, _), Ok(Reply::Opened(handle))) => on_opened(parts, *handle, program),
         (Effect::Create(dir, writes), Ok(Reply::Attr(attr) | Reply::Created(attr, _))) => {
             let programs = &mut parts.programs;
-            (programs.files).add(&programs.machine, attr.ino, Some(dir), attr.ctime);
+            (programs.files).add(&programs.machine, attr.ino, Some(dir), attr.btime);
             if let (true, Ok(Reply::Created(_, handle))) = (writes, &*outcome) {
                 on_opened(parts, *handle, program);
             }
