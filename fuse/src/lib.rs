@@ -36,6 +36,7 @@ pub mod trace;
 pub mod worker;
 
 pub use briefcase::BriefcaseMount;
+pub use calls::fences::OnFencedProgram;
 pub use calls::syncfs::{SyncError, sync, write_back};
 pub use mount::abort_on_exit::run_exit_watcher;
 pub use mount::flags::MountFlags;

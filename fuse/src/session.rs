@@ -11,6 +11,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 
 use crate::adapter::Adapter;
+use crate::calls::fences::OnFencedProgram;
 use crate::calls::requests::Requests;
 use crate::calls::syncfs::MountSync;
 use crate::context::Context;
@@ -68,6 +69,7 @@ impl Mounted {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let cx = Context::start(&client, root).map_err(failed)?;
+        cx.requests.follow_programs();
         let flags = MountFlags {
             read_only: options.read_only,
             ..MountFlags::default()
@@ -149,6 +151,11 @@ impl Mounted {
         self.events.stop();
         self.mount_sync.set_delays_unmount(false);
         self.sync_device = None;
+    }
+
+    /// Sets the callback for programs that are fenced, or already were.
+    pub fn on_fenced_program(&self, callback: OnFencedProgram) {
+        self.requests.fences.set_callback(callback);
     }
 
     /// Serves `polyfs trace` on the connections that the caller accepts.

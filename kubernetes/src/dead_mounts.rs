@@ -1,4 +1,4 @@
-//! Deletes this node's pods whose mount has died or was fenced. They would otherwise keep running and fail every call.
+//! Deletes this node's pods whose mount has died or was fenced, or that were fenced themselves. They would otherwise keep running and fail every call.
 //!
 //! Restarting their containers would not help, because kubelet publishes a volume once for each pod.
 
@@ -42,7 +42,7 @@ pub(crate) async fn watch(pods: &LocalPods, dir: &HostDir) {
     }
 }
 
-/// The UIDs of the pods with a mount that the supervisor does not serve.
+/// The UIDs of the pods with a mount that the supervisor does not serve, or with a fenced container.
 async fn affected_pods(dir: &HostDir, kubelet_dir: &Path) -> Result<BTreeSet<String>> {
     let published = || -> Result<BTreeSet<(String, String)>> {
         let table = MountTable::read()?;
@@ -58,13 +58,21 @@ async fn affected_pods(dir: &HostDir, kubelet_dir: &Path) -> Result<BTreeSet<Str
     // Only a mount that was published both before and after the response must be in it.
     let mut suspects = published()?;
     if !suspects.is_empty() {
-        let active = mount_service::state(dir).await?.mounts;
-        suspects.retain(|(_, device)| active.iter().all(|mount| mount.device != *device));
+        let state = mount_service::state(dir).await?;
+        suspects.retain(|(uid, device)| {
+            state.mounts.iter().all(|mount| mount.device != *device)
+                || state.fenced_cgroups.iter().any(|it| is_in_pod(it, uid))
+        });
     }
     if !suspects.is_empty() {
         suspects = &suspects & &published()?;
     }
     Ok(suspects.into_iter().map(|(uid, _)| uid).collect())
+}
+
+/// systemd's names have underscores in place of hyphens.
+fn is_in_pod(cgroups: &str, uid: &str) -> bool {
+    cgroups.replace('_', "-").contains(&format!("pod{uid}"))
 }
 
 async fn replace(pods: &LocalPods, uids: &BTreeSet<String>) -> Result<()> {
@@ -83,4 +91,19 @@ async fn replace(pods: &LocalPods, uids: &BTreeSet<String>) -> Result<()> {
         events::warning(api, Kind::POD, metadata, "VolumeDisconnected", message).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_cgroup_drivers_name_the_pod() {
+        for cgroups in [
+            "0::/kubepods/burstable/pod12-ab/77",
+            "0::/kubepods.slice/kubepods-pod12_ab.slice/cri-containerd-77.scope",
+        ] {
+            assert!(is_in_pod(cgroups, "12-ab") && !is_in_pod(cgroups, "12-ac"));
+        }
+    }
 }

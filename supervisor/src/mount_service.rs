@@ -46,6 +46,8 @@ struct Request {
 pub struct State {
     pub progress: Progress,
     pub mounts: Vec<ActiveMount>,
+    /// The cgroups of each container that a mount has fenced, as procfs lists them.
+    pub fenced_cgroups: Vec<String>,
     error: Option<String>,
 }
 
@@ -218,9 +220,11 @@ async fn respond(
             Err(failure) => error = Some(format!("{failure:#}")),
         }
     }
+    let cgroups = |pid| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok();
     let state = State {
         progress: progress.borrow().clone(),
         mounts: mounts.active(),
+        fenced_cgroups: Vec::from_iter(mounts.fenced_programs().into_iter().filter_map(cgroups)),
         error,
     };
     socket::send(&mut stream, &state).await

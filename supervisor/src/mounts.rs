@@ -418,7 +418,17 @@ impl Mounts {
     }
 
     pub fn epoch(&self) -> String {
-        format!("{}/{}", self.instance, self.deaths.load(Ordering::Relaxed))
+        let deaths = self.deaths.load(Ordering::Relaxed);
+        let table = self.table.lock();
+        let fencing = table.values().filter(|it| it.keeper.fences() > 0);
+        let fences = fencing.map(|it| format!("/{}={}", it.device, it.keeper.fences()));
+        format!("{}/{deaths}{}", self.instance, String::from_iter(fences))
+    }
+
+    /// The first process of each container that a mount has fenced.
+    pub fn fenced_programs(&self) -> Vec<i32> {
+        let keepers = Vec::from_iter(self.table.lock().values().map(|it| it.keeper.clone()));
+        keepers.iter().flat_map(Process::fenced_programs).collect()
     }
 
     /// Whether the container with this process lacks the live mount of one of its volumes, and has an unknown one or a
@@ -437,8 +447,11 @@ impl Mounts {
             && (!devices.is_empty() || propagation::has_bare_mount_point(pid, &self.config.root))
     }
 
-    /// Whether the container with this process has a mount that has lost its exclusive volume.
+    /// Whether the container with this first process is fenced, or has a mount that is.
     pub fn is_fenced(&self, pid: i32) -> bool {
+        if self.fenced_programs().contains(&pid) {
+            return true;
+        }
         let devices = mount_table::devices_of(pid);
         self.fenced
             .lock()

@@ -26,8 +26,31 @@ struct State {
     last_line: String,
     /// A mount has printed `fenced`.
     is_fenced: bool,
+    /// The processes that it has named in `fenced-program`, each with its start time.
+    fenced_programs: Vec<(i32, u64)>,
+    /// How many it has named.
+    fences: u64,
     error: Option<String>,
     exited: bool,
+}
+
+fn start_time(pid: i32) -> Option<u64> {
+    Some(
+        procfs::process::Process::new(pid)
+            .ok()?
+            .stat()
+            .ok()?
+            .starttime,
+    )
+}
+
+fn is_running(&(pid, started): &(i32, u64)) -> bool {
+    start_time(pid) == Some(started)
+}
+
+fn fenced_program(line: &str) -> Option<(i32, u64)> {
+    let pid = line.split(' ').next()?.parse().ok()?;
+    Some((pid, start_time(pid)?))
 }
 
 /// A handle to the process, which is killed when the last handle is dropped.
@@ -49,6 +72,13 @@ impl Process {
         let stdout = child.stdout.take().expect("stdout is piped");
         let stderr = child.stderr.take().expect("stderr is piped");
         tokio::spawn(relay(name.into(), stdout, sender.clone(), |state, line| {
+            // It says nothing about the mount's own state.
+            if let Some(rest) = line.strip_prefix("fenced-program ") {
+                state.fenced_programs.retain(is_running);
+                state.fenced_programs.extend(fenced_program(rest));
+                state.fences += 1;
+                return;
+            }
             if state.lines == 0 {
                 state.first_line = line.into();
             }
@@ -101,6 +131,21 @@ impl Process {
 
     pub(crate) fn is_fenced(&self) -> bool {
         self.state.borrow().is_fenced
+    }
+
+    /// The running processes that stand for a mount's fenced programs. That of a container is its first.
+    pub(crate) fn fenced_programs(&self) -> Vec<i32> {
+        let programs = self.state.borrow().fenced_programs.clone();
+        programs
+            .into_iter()
+            .filter(is_running)
+            .map(|(pid, _)| pid)
+            .collect()
+    }
+
+    /// How many programs a mount has fenced so far.
+    pub(crate) fn fences(&self) -> u64 {
+        self.state.borrow().fences
     }
 
     /// Waits until a mount is fenced or has exited.
@@ -173,6 +218,18 @@ async fn reap(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_fenced_program_leaves_its_mount_in_service() {
+        let own = std::process::id();
+        let script = format!(
+            "echo fenced-program {own} /m; echo fenced-program 0 /m; echo upgraded; exec sleep 600"
+        );
+        let keeper = Process::spawn("mount", Command::new("sh").args(["-c", &script])).unwrap();
+        keeper.printed(1).await.unwrap();
+        assert_eq!(keeper.fenced_programs(), [own.cast_signed()]);
+        assert!(keeper.fences() == 2 && !keeper.is_fenced());
+    }
 
     #[tokio::test]
     async fn a_fenced_mount_fails_while_it_keeps_running() {

@@ -66,8 +66,10 @@ pub(crate) enum Report {
     Saving { unmounted: bool },
     /// Write-back needs more time.
     StillSaving,
-    /// The mount has lost its exclusive volume for good.
+    /// The mount has lost its exclusive volume for good, or was replaced as a whole.
     Fenced,
+    /// The program of this process is fenced.
+    FencedProgram(u32),
     /// Its last message.
     Finished(Option<Failure>),
 }

@@ -262,6 +262,11 @@ impl Keeper {
                     let line = format!("fenced {}", self.connection.info().path().display());
                     let _closed = output::print(&escaped(&line).to_string());
                 }
+                Some(Report::FencedProgram(pid)) => {
+                    let path = self.connection.info().path().display();
+                    let line = format!("fenced-program {pid} {path}");
+                    let _closed = output::print(&escaped(&line).to_string());
+                }
                 Some(Report::StillSaving) => unmount::extend_stop_timeout(),
                 Some(Report::Finished(failure)) => match Failure::check(failure) {
                     Err(error) if !is_saving => {

@@ -318,9 +318,13 @@ async fn adopt(
 
 async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> anyhow::Result<()> {
     let (on_fenced, mut fenced) = tokio::sync::mpsc::unbounded_channel();
+    let on_program = on_fenced.clone();
+    mounted.on_fenced_program(Box::new(move |pid| {
+        drop(on_program.send(Report::FencedProgram(pid)))
+    }));
     mounted
         .client()
-        .on_fenced(Box::new(move || on_fenced.send(()).unwrap_or(())));
+        .on_fenced(Box::new(move || drop(on_fenced.send(Report::Fenced))));
     let mut traces = trace_socket::serve(&mounted);
     let unmounted = loop {
         tokio::select! {
@@ -334,7 +338,7 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
                 _ => {}
             },
             () = handover.unmounted() => break true,
-            Some(()) = fenced.recv() => keeper.report(&Report::Fenced),
+            Some(report) = fenced.recv() => keeper.report(&report),
             never = &mut traces => match never {},
         }
     };

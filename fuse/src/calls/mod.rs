@@ -1,6 +1,7 @@
 //! Calls to the client that are in progress.
 
 pub(crate) mod activity;
+pub(crate) mod fences;
 pub(crate) mod fill;
 pub(crate) mod last_known;
 pub(crate) mod requests;

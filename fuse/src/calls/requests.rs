@@ -5,6 +5,7 @@
 //! host tools, and of callers that this mount cannot see.
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,6 +24,7 @@ use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_schema::volume::{MountTimeout, Setting};
 
 use crate::calls::activity::Activity;
+use crate::calls::fences::Fences;
 use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
 use crate::process::host_tools::HostTool;
@@ -133,6 +135,7 @@ pub(crate) struct Requests {
     held: Mutex<Option<HeldWaits>>,
     /// Lock waits that are held do not count.
     pub(crate) activity: Activity,
+    pub(crate) fences: Arc<Fences>,
     pub(crate) fill: FillMonitor,
     pub(crate) tracer: Tracer,
     pub(crate) replayers: Replayers,
@@ -151,6 +154,7 @@ impl Requests {
             files: OnceLock::new(),
             held: Mutex::default(),
             activity: Activity::default(),
+            fences: Fences::new(),
             fill: FillMonitor::default(),
             replayers: Replayers::default(),
         }))
@@ -403,9 +407,12 @@ impl Requests {
                 let era = self.open_files().snapshot_of(ino);
                 self.snapshots.call(era, call, Box::new(done))
             }
-            None => self
-                .client
-                .call_tracked(caller.context, call, &traced.id, Box::new(done)),
+            None => self.client_for(caller, &call).call_tracked(
+                caller.context,
+                call,
+                &traced.id,
+                Box::new(done),
+            ),
         };
         if let Some(waiting) = self.waiting.lock().get_mut(&caller.request) {
             // The entry may already belong to the request's next call, whose ID is higher.
@@ -414,6 +421,26 @@ impl Requests {
         if kind == Kind::Close {
             self.hurry_exit(caller);
         }
+    }
+
+    /// The client, for a call that it may have to attribute to the caller's program.
+    fn client_for(&self, caller: Caller, call: &Call) -> Cow<'_, ClientHandle> {
+        let is_needed = polyfs_client::needs_program(call);
+        match is_needed.then(|| self.fences.programs.of_thread(caller.tid)) {
+            Some(Some(program)) => Cow::Owned(self.client.with_program(program)),
+            Some(None) | None => Cow::Borrowed(&self.client),
+        }
+    }
+
+    /// Makes the client follow this machine's programs, from where the last worker left off.
+    pub(crate) fn follow_programs(&self) {
+        let journal = self
+            .files
+            .get()
+            .map(|files| self.fences.files.get_or_init(|| Arc::clone(files)));
+        let facts = journal.map(|files| files.with_journal(|journal| journal.facts()));
+        let host = Arc::<Fences>::clone(&self.fences);
+        self.client.set_host(host, facts.unwrap_or_default());
     }
 
     /// The kernel sent INTERRUPT for a request.

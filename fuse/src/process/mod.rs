@@ -6,6 +6,7 @@ pub(crate) mod new_names;
 pub(crate) mod preempted;
 pub(crate) mod privileges;
 pub(crate) mod proc_files;
+pub(crate) mod programs;
 pub(crate) mod replayers;
 pub(crate) mod signals;
 pub(crate) mod write_buffer;

@@ -10,6 +10,10 @@ static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     Process::myself().is_ok_and(|process| u32::try_from(process.pid) == Ok(std::process::id()))
 });
 
+pub(crate) fn shows_callers() -> bool {
+    *PROC_IS_OURS
+}
+
 /// Parses `/proc/TID/FILE`. Returns `None` if the thread is gone or not visible.
 pub(crate) fn read<T: FromRead>(tid: u32, file: &str) -> Option<T> {
     T::from_read(text(tid, file)?.as_bytes()).ok()

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use polyfs_client::QueueUpdate;
+use polyfs_client::programs::Fact;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::{Ino, Place};
@@ -41,6 +42,10 @@ const REPLAYER: u64 = 1 << 9;
 /// The slot has a region's first place, and the seconds and nanoseconds of the last change there that has raised its events.
 const POSITION: u64 = 1 << 10;
 
+/// The slot has the two arguments and the value of a [`Fact`]. Its kind is in the flags, from bit [`FACT_KIND_SHIFT`].
+const FACT: u64 = 1 << 15;
+const FACT_KIND_SHIFT: u32 = 56;
+
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OpenFile {
@@ -68,6 +73,7 @@ pub(crate) struct Journal {
     replayers: Vec<(usize, ThreadId)>,
     positions: SortedMap<Place, (usize, Timestamp)>,
     queue: QueueLog,
+    facts: SortedMap<Fact, (usize, u64)>,
 }
 
 #[derive(Debug)]
@@ -116,6 +122,7 @@ impl Journal {
         let (mut listings, mut session) = (SortedMap::new(), None);
         let (mut lookups, mut unreported_loss) = (SortedMap::new(), None);
         let (mut replayers, mut positions) = (Vec::new(), SortedMap::new());
+        let mut facts = SortedMap::new();
         let low = |word: u64| u32::try_from(word & 0xffff_ffff).expect("it is masked");
         let (mut queue, mut len) = (QueueLog::default(), slots.len());
         let pages = bytes.chunks(PAGE_BYTES).enumerate();
@@ -152,6 +159,11 @@ impl Journal {
             } else if flags & POSITION != 0 {
                 let (seconds, nanos) = (handle.cast_signed(), low(reopened));
                 positions.insert(Place(low(ino)), (index, Timestamp { seconds, nanos }));
+            } else if flags & FACT != 0
+                && let Ok(kind) = u8::try_from(flags >> FACT_KIND_SHIFT)
+                && let Some(fact) = Fact::decode(kind, [ino, handle])
+            {
+                facts.insert(fact, (index, reopened));
             } else {
                 free.push(index);
             }
@@ -172,6 +184,7 @@ impl Journal {
             replayers,
             positions,
             queue,
+            facts,
         })
     }
 
@@ -264,6 +277,23 @@ impl Journal {
                 [POSITION, place.0.into(), seconds, time.nanos.into()],
             );
             self.positions.insert(*place, (index, *time));
+        }
+    }
+
+    pub(crate) fn facts(&self) -> Vec<(Fact, u64)> {
+        self.facts.iter().map(|(fact, it)| (*fact, it.1)).collect()
+    }
+
+    pub(crate) fn set_fact(&mut self, fact: Fact, value: Option<u64>) {
+        let known = self.facts.remove(&fact).map(|(index, _)| index);
+        if let Some(value) = value {
+            let index = known.unwrap_or_else(|| self.slots.allocate());
+            let (kind, [first, second]) = fact.encode();
+            let flags = FACT | u64::from(kind) << FACT_KIND_SHIFT;
+            self.slots.write(index, [flags, first, second, value]);
+            self.facts.insert(fact, (index, value));
+        } else if let Some(index) = known {
+            self.slots.release(index);
         }
     }
 
@@ -364,6 +394,22 @@ mod tests {
                 .unwrap();
             Journal::load(&memory).unwrap().set_unsaved(Ino(7), true);
             assert!(Journal::load(&memory).unwrap().unsaved().contains(&Ino(7)));
+        }
+    }
+
+    #[test]
+    fn every_kind_of_fact_survives_until_it_is_removed() {
+        let memory = create().unwrap();
+        let mut journal = Journal::load(&memory).unwrap();
+        let facts = (0..=u8::MAX).filter_map(|kind| Fact::decode(kind, [7, u64::MAX]));
+        let mut facts = Vec::from_iter(facts.zip(1..));
+        for &(fact, value) in &facts {
+            journal.set_fact(fact, Some(0));
+            journal.set_fact(fact, Some(value));
+        }
+        while let Some((last, _)) = facts.pop() {
+            journal.set_fact(last, None);
+            assert_eq!(Journal::load(&memory).unwrap().facts(), facts);
         }
     }
 

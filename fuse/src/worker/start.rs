@@ -155,6 +155,7 @@ impl Worker {
             files.has_unreported_loss(),
             Box::new(move |is_unreported| journal.set_unreported_loss(is_unreported)),
         );
+        self.cx.requests.follow_programs();
         if self.follows_crash {
             self.apply_crash(&files);
             // The crashed worker's cached names are unknown, so they must expire.
