@@ -28,3 +28,4 @@ mod snapshots;
 mod splits;
 mod syncs;
 mod tails;
+mod takeover;

@@ -168,6 +168,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &outage::QUORUM,
     &outage::PAUSED,
     &outage::DEFAULTS,
+    &outage::REPLACED,
     &gray::ELECTION,
     &gray::DATA_DISK,
     &gray::LOSSY,

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use polyfs_processes::{self as process, Echo};
@@ -56,6 +56,14 @@ pub(super) const BOUNDS: TestCase = TestCase {
     title: "commands, and killed processes that a mount cannot see, stop waiting in an outage",
     run: |context| script(context, "outage_defaults.py", &["bounds"]),
     ..DEFAULTS
+};
+
+pub(super) const REPLACED: TestCase = TestCase {
+    id: "outage-replaced",
+    title: "a paused mount fences only the programs that were replaced, through reloads and crashes",
+    packages: &["fuse3", "python3"],
+    run: replaced_programs,
+    ..QUORUM
 };
 
 /// A mount and its log file.
@@ -143,12 +151,35 @@ fn lost_quorum(context: &Context, outage: Duration) -> Result<Measurement> {
     )
 }
 
+fn replaced_programs(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (paused, log) = mount(context, &cluster, "paused", "never")?;
+    let other = cluster.mount("other")?;
+    let keeper = paused.id().context("the mount has ended")?;
+    let mut python = process::command("python3");
+    python.args(["-c", include_str!("../../scripts/replaced.py")]);
+    python.args([&paused.point, &other.point]);
+    python.arg(keeper.to_string()).arg(&context.binary);
+    let output = process::check("replaced.py", &mut python, REPLACED.limit)?;
+    ensure!(output.contains("all done"), "it ended early:\n{output}");
+    paused.stop()?;
+    other.stop()?;
+    let log = fs::read_to_string(log)?;
+    for cause in ["wrote its file database/file", "took its lock on job/lock"] {
+        ensure!(log.contains(cause), "the log lacks {cause:?}:\n{log}");
+    }
+    cluster.fsck()?;
+    Ok(Measurement::count(3, "programs", "fenced, and 4 not"))
+}
+
 fn paused_mount(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (paused, log) = mount(context, &cluster, "paused", "never")?;
     let other = cluster.mount("other")?;
     let content = content();
     fs::create_dir(paused.point.join("dir"))?;
+    // In a directory of its own, this process would be fenced.
+    fs::write(other.point.join("dir/shared"), "x")?;
     let names = [
         "dir/untouched",
         "dir/read",

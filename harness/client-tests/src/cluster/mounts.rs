@@ -1,9 +1,11 @@
 //! Drives the clients: their calls, their outputs and their handovers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_client::port::{CallId, Input, Output};
+use polyfs_client::programs::Program;
 use polyfs_client::{Client, ClientConfig, QueueUpdate};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, CallContext, Outcome};
@@ -123,6 +125,25 @@ impl Cluster {
     pub(crate) fn with_context(&mut self, context: CallContext) -> &mut Self {
         self.clients[0].set_context(CallId(self.calls + 1), context);
         self
+    }
+
+    /// Names the program behind the next call of mount 0.
+    pub(crate) fn with_program(&mut self, program: &Arc<Program>) -> &mut Self {
+        self.clients[0].set_program(CallId(self.calls + 1), Arc::clone(program));
+        self
+    }
+
+    /// Replaces a mount's client with one that knows only its latest session.
+    pub(crate) fn restart(&mut self, mount: usize) {
+        let previous = self.clients[mount].latest_session().unwrap();
+        let mut client = Client::after_crash(self.client_config(), previous, 9, self.now);
+        client.set_level(self.config.level);
+        client.set_volume_settings(self.config.settings);
+        client.start_handles_at(1 << 44);
+        self.clients[mount] = client;
+        self.faults.crashed.remove(&mount);
+        self.input_on(mount, Input::Tick);
+        self.pass(MILLISECOND * 5);
     }
 
     pub(crate) fn start(&mut self, call: Call) -> CallId {

@@ -372,8 +372,11 @@ impl Cluster {
         }
     }
 
-    /// Reads the source of a copy.
-    fn read_source(&self, query: DataQuery) -> Option<Bytes> {
+    /// Reads the source of a copy, or the end of an open tail.
+    fn read_source(&mut self, query: DataQuery) -> Option<Bytes> {
+        if let DataQuery::TailEnd { .. } = query {
+            return self.read_tail_end(&query);
+        }
         let (state, read) = (&self.regions[&DATA].state, query.chunk_read().unwrap());
         if self.faults.unreadable_chunk == Some(read.chunk.number) {
             return None;
@@ -385,6 +388,18 @@ impl Cluster {
                 .unwrap(),
             Some(Ok(DataFound::Reply(_, bytes))) => Some(bytes),
             Some(_) => None,
+        }
+    }
+
+    fn read_tail_end(&mut self, query: &DataQuery) -> Option<Bytes> {
+        match region::query::data(&self.regions[&DATA].state, query).unwrap() {
+            DataFound::Reply(_, bytes) => Some(bytes),
+            DataFound::RaiseFence { chunk, fence } => {
+                let raise = CommandBody::Data(DataOp::RaiseFence { chunk, fence });
+                self.apply(SessionId::CLUSTER, raise, &Bytes::new());
+                self.read_tail_end(query)
+            }
+            DataFound::Error(_) | DataFound::Refused(_) => None,
         }
     }
 

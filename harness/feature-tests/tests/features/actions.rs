@@ -21,7 +21,8 @@ use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
     appends, backup, copies, copy_only, courtesy, database, default_metadata, dormancy, exclusive,
-    import, locks, lost_pool, maintenance, notifications, outage, pools, task_claims, walk,
+    import, locks, lost_pool, maintenance, notifications, outage, pools, takeover, task_claims,
+    walk,
 };
 
 /// These bound the cost of a run.
@@ -107,6 +108,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     purge,                  Some(Feature::Pools),     1, 0, true;
     lost_pool::lose,        Some(Feature::LostPools), 1, 0, false;
     courtesy::leave,        Some(Feature::Courtesy),  2, 0, false;
+    takeover::replace,      Some(Feature::Courtesy),  1, 0, false;
     copies::rename,         Some(Feature::Copies),    1, 0, true;
     copies::replace,        Some(Feature::Copies),    1, 0, true;
     copy_only::convert,     Some(Feature::CopyOnlyNodes), 1, 0, false;

@@ -274,6 +274,7 @@ pub(super) const MARKS: &Table = &[
             "delegated lock reclaimed",
             "lock lost to a released one",
             "absent mount revoked",
+            "replaced program fenced",
         ],
     ),
     (

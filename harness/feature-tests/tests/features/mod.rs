@@ -43,6 +43,7 @@ mod scratch;
 mod scripted;
 mod session_ends;
 mod stale;
+mod takeover;
 mod task_claims;
 mod unequal_disks;
 mod unwritten;
