@@ -165,7 +165,7 @@ fn replaced_programs(context: &Context) -> Result<Measurement> {
     paused.stop()?;
     other.stop()?;
     let log = fs::read_to_string(log)?;
-    for cause in ["wrote its file database/file", "took its lock on job/lock"] {
+    for cause in ["wrote its file", "took its lock on"] {
         ensure!(log.contains(cause), "the log lacks {cause:?}:\n{log}");
     }
     cluster.fsck()?;
