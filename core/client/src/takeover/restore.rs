@@ -19,6 +19,13 @@ pub(crate) fn restore(parts: &mut Parts, host: Arc<dyn Host>, facts: Vec<(Fact, 
     let facts = SortedMap::from_iter(facts);
     let (programs, now) = (&mut parts.programs, parts.env.now);
     programs.machine.0 = Some(host);
+    // The master names replaced containers as soon as the session opens.
+    for &id in &programs.fenced {
+        programs.machine.save(Fact::Fenced(id), 1);
+        if programs.machine.is_running(id) {
+            programs.machine.report(id, &FenceCause::Replaced);
+        }
+    }
     let Some(contact) = facts.get(&Fact::Contact).copied().map(time_of) else {
         return tracking::enable(parts);
     };
