@@ -3,7 +3,7 @@
 //! The kernel looks up the source and then the target. If both lead to one inode, it returns 0 and sends no RENAME. So a
 //! rename that has lost a race for the same target would succeed too. After ESTALE the kernel repeats both lookups.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use fuser::INodeNo;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use crate::caches::dentries::Place;
 const CALLERS_MAX: usize = 1024;
 
 /// Whose lookups follow each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Thread(u32),
     /// Threads outside the mount's PID namespace all have ID 0, so their lookups are matched by the result.
@@ -59,7 +59,7 @@ impl SecondName {
 
 /// Each caller's last lookup, in two generations.
 #[derive(Debug, Default)]
-pub(crate) struct RecentLookups(Mutex<[HashMap<Key, Lookup>; 2]>);
+pub(crate) struct RecentLookups(Mutex<[BTreeMap<Key, Lookup>; 2]>);
 
 impl RecentLookups {
     /// Whether a lookup that has found `inode` at `place` may be the second of a rename.
