@@ -13,13 +13,18 @@ pub use polyfs_master as master;
 pub use polyfs_master::{join, waypoint};
 pub use polyfs_recovery as recovery;
 pub use polyfs_region as region;
-pub use polyfs_region::erasure;
 pub use polyfs_replication::{congestion, forwarding, uplink};
 pub use polyfs_schema as schema;
 pub use polyfs_schema::{
     acl, attr, codec, deferred, error, escape, footprint, ids, level, limits, locks, place,
     planted, request, time, txn, vfs,
 };
+
+/// Shards of sealed blocks: the codec, and the rules for placing, reading, repairing and collecting them.
+pub mod erasure {
+    pub use polyfs_erasure::*;
+    pub use polyfs_region::erasure::*;
+}
 
 /// The change feed: its records and its consumer.
 pub mod feed {

@@ -10,8 +10,6 @@ use polyfs_schema::erasure::{ContentHash, Layout, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkName;
 
-use crate::erasure;
-
 /// The later layouts of blocks, by their owner and hash.
 pub type ResealedLayouts = BTreeMap<(ChunkName, ContentHash), Layout>;
 
@@ -73,9 +71,10 @@ fn try_code(
             },
         });
     }
-    let block = erasure::decode(&trial, &shards).ok()?;
+    let block = polyfs_erasure::decode(&trial, &shards).ok()?;
     let nodes: Vec<NodeId> = trial.shards.iter().map(|it| it.node).collect();
-    let (mut layout, _) = erasure::encode(&block, trial.attempt, data_shards, &nodes).ok()?;
+    let (mut layout, _) =
+        polyfs_erasure::encode(&block, trial.attempt, data_shards, &nodes).ok()?;
     for (shard, held) in layout.shards.iter_mut().zip(&trial.shards) {
         shard.attempt = held.attempt;
     }

@@ -328,7 +328,7 @@ mod tests {
         ] {
             let nodes = &nodes[..usize::from(data_shards) + 2];
             let (layout, _) =
-                crate::erasure::encode(&content, AttemptId(2), data_shards, nodes).unwrap();
+                polyfs_erasure::encode(&content, AttemptId(2), data_shards, nodes).unwrap();
             let shard = |attempt, index: u8| {
                 let id = ShardId {
                     chunk,
@@ -368,8 +368,8 @@ mod tests {
         };
         let content: bytes::Bytes = (1..=251).cycle().take(40_000).collect();
         let nodes = [1, 2, 3, 4, 5, 6].map(NodeId);
-        let (old, _) = crate::erasure::encode(&content, AttemptId(1), 4, &nodes).unwrap();
-        let (new, bytes) = crate::erasure::encode(&content, AttemptId(9), 2, &nodes[2..]).unwrap();
+        let (old, _) = polyfs_erasure::encode(&content, AttemptId(1), 4, &nodes).unwrap();
+        let (new, bytes) = polyfs_erasure::encode(&content, AttemptId(9), 2, &nodes[2..]).unwrap();
         // One data shard and one parity shard survive.
         let survivors = new.holders(chunk).zip(bytes).skip(1).step_by(2);
         let found: Vec<_> = survivors.map(|((id, node), it)| (node, id, it)).collect();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_region::erasure::{Outcome, Placement, Task};
-use polyfs_region::{erasure, sealed};
+use polyfs_region::sealed;
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply, Layout, Replacement, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkName;
@@ -81,7 +81,8 @@ async fn seal<R: Runtime>(
         let Placement { data_shards, nodes } = placement.clone();
         let encoded = leader.read(move |state| {
             let content = sealed::content(state, &chunk, attempt)?;
-            Ok(content.and_then(|it| erasure::encode(&it, attempt, data_shards, &nodes).ok()))
+            Ok(content
+                .and_then(|it| polyfs_erasure::encode(&it, attempt, data_shards, &nodes).ok()))
         });
         let Some((layout, shards)) = encoded.await? else {
             continue;
@@ -170,7 +171,7 @@ async fn rebuild<R: Runtime>(
 ) -> Option<ChunkName> {
     let Replacement { chunk, targets, .. } = replacement;
     let block = fetch(leader, chunk, &layout).await?;
-    let encode = move || (erasure::rebuild(&layout, &block), layout);
+    let encode = move || (polyfs_erasure::rebuild(&layout, &block), layout);
     let (shards, layout) = leader
         .node
         .context

@@ -6,7 +6,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_recovery::{self as recovery, ReplicaSummary, Tile};
-use polyfs_region::erasure;
 use polyfs_region::offline::{self, Patch};
 use polyfs_region::{lost, old_pages, sealed};
 use polyfs_schema::erasure::{ContentHash, Layout};
@@ -292,7 +291,7 @@ impl<'a, K: Disk> Regions<'a, K> {
     /// again; otherwise the data shards remain.
     fn read_block(&self, name: &ChunkName, layout: &Layout) -> ChunkParts {
         let shards = shards::gather(self.images, *name, layout);
-        let whole = erasure::decode(layout, &shards).ok().or_else(|| {
+        let whole = polyfs_erasure::decode(layout, &shards).ok().or_else(|| {
             self.replicas(Space::Data, name.place())
                 .filter_map(|it| it.state.read_chunk(name, 0, layout.length).ok()?)
                 .find(|bytes| ContentHash::of(bytes) == layout.hash)

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_erasure::CheckedRegions;
 use polyfs_net::runtime::Runtime;
-use polyfs_region::erasure::CheckedRegions;
 use polyfs_schema::erasure::{Ownership, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;

@@ -48,7 +48,7 @@ impl Region {
             panic!("{begun:?}");
         };
         let (layout, _) =
-            crate::erasure::encode(&self.content(number), attempt, 2, &nodes).unwrap();
+            polyfs_erasure::encode(&self.content(number), attempt, 2, &nodes).unwrap();
         self.commit(ErasureOp::Seal {
             blocks: vec![(chunk(number), layout)],
         });
