@@ -59,9 +59,6 @@ mod tasks;
 mod timers;
 mod unmount;
 
-#[cfg(test)]
-mod tests;
-
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;

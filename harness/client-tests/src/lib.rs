@@ -1,7 +1,6 @@
 //! Tests of features that span the client, the region leaders and the master.
 //!
-//! They use only the client's public interface. Tests that inspect its private state, or need
-//! scripted regions, are in `core/client`.
+//! They use only the client's public interface. Those in `scripted` run it against scripted regions instead.
 #![cfg(test)]
 #![expect(clippy::cast_possible_truncation, reason = "the cluster is a toy")]
 
@@ -24,6 +23,7 @@ mod reads;
 mod recalls;
 mod rng;
 mod scatter;
+mod scripted;
 mod snapshots;
 mod splits;
 mod syncs;

@@ -10,7 +10,15 @@ impl Rng {
         Self(SplitMix64::seed_from_u64(seed))
     }
 
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0.next_u64()
+    }
+
+    pub(crate) fn below_u64(&mut self, bound: u64) -> u64 {
+        self.next() % bound
+    }
+
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        (self.0.next_u64() % bound as u64) as usize
+        self.below_u64(bound as u64) as usize
     }
 }

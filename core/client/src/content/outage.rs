@@ -109,7 +109,7 @@ pub(crate) fn report_unsaved(cx: &mut ContentContext<'_>) {
 }
 
 /// Discards dirty data that cannot be saved. Each open handle reports the error once (P8).
-pub(crate) fn lose_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError) {
+pub(super) fn lose_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError) {
     discard_dirty(cx, ino, error, LossCause::of(error));
 }
 

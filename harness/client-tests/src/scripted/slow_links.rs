@@ -1,9 +1,10 @@
 //! Large transfers over a path with limited bandwidth and a long round trip.
 
-use alloc::vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::LinkSample;
+use polyfs_client::port::{CallId, Input};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, PROGRESS_ROUND, WRITE_BACK_BYTES_MAX};
@@ -12,11 +13,9 @@ use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
-use super::cluster::{ROOT, kind_of};
+use super::cluster::{Cluster, ROOT, kind_of};
 use super::content::{create, start_sync, write};
 use super::harness::Net;
-use crate::LinkSample;
-use crate::port::{CallId, Input};
 
 const MIB: u64 = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
@@ -47,12 +46,11 @@ impl Bottleneck {
 }
 
 fn shaped(megabits: u64, round_trip_millis: u64) -> (Net, (Ino, Handle)) {
-    let mut net = Net::new(1, 1);
+    let mut net = Net::with(1, 1, Cluster::new(), WRITE_BACK_BYTES_MAX);
     let round_trip = Duration::from_millis(round_trip_millis);
     net.bottleneck.bytes_per_second = megabits * 125_000;
     net.bottleneck.round_trip = round_trip;
     net.clients[0].use_reliable_transport();
-    net.clients[0].parts.env.config.write_back_bytes_max = WRITE_BACK_BYTES_MAX;
     observe(&mut net, 0);
     let file = create(&mut net, 0);
     (net, file)
@@ -176,12 +174,7 @@ fn a_write_follows_a_silent_leaders_successor() {
     copy(&mut net, file, 1);
     fsync(&mut net, file.0);
     let place = net.cluster.chunks.keys().next().unwrap().place();
-    let line = net.clients[0]
-        .parts
-        .regions
-        .find(Space::Data, place)
-        .unwrap();
-    let old = line.leader;
+    let old = net.line(Space::Data, place).leader;
     // Only data regions fail over in this test.
     let new = Some(NodeId(3));
     for line in net

@@ -1,7 +1,7 @@
 //! A mount of an exclusive volume: how it states its epoch, and what a refusal does.
 
-use alloc::vec::Vec;
-
+use polyfs_client::Client;
+use polyfs_client::port::{Input, Output};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -12,15 +12,13 @@ use super::cluster::ROOT;
 use super::content::{create, start_sync, write};
 use super::handover::upgrade;
 use super::harness::Net;
-use crate::port::{Input, Output};
-use crate::{Client, session_loss};
 
 /// Refuses the first client's open request. Returns the epoch that it stated, and the client's next outputs.
 pub(super) fn refuse(net: &mut Net, refusal: WriterRefusal) -> (Option<SessionId>, Vec<Output>) {
     let now = net.both();
     let client = &mut net.clients[0];
     let mut respond = |refusal| {
-        let open = core::iter::from_fn(|| client.poll_output()).find_map(|output| match output {
+        let open = std::iter::from_fn(|| client.poll_output()).find_map(|output| match output {
             Output::SendMaster { message, request } if request != MasterRequest::Map => {
                 Some((message, request))
             }
@@ -36,7 +34,7 @@ pub(super) fn refuse(net: &mut Net, refusal: WriterRefusal) -> (Option<SessionId
     let MasterRequest::OpenWriter(request) = respond(refusal) else {
         panic!("the epoch was not stated");
     };
-    let outputs = core::iter::from_fn(|| client.poll_output()).collect();
+    let outputs = std::iter::from_fn(|| client.poll_output()).collect();
     (request.previous, outputs)
 }
 
@@ -54,7 +52,7 @@ fn a_fenced_mount_reports_its_buffered_writes_lost_also_after_an_upgrade() {
     let file = create(&mut net, 0);
     upgrade(&mut net);
     write(&mut net, 0, file, 0, b"unsaved");
-    session_loss::recover(&mut net.clients[0].parts);
+    net.end_session_undrained(0);
     let (previous, _) = refuse(&mut net, WriterRefusal::Fenced);
     assert_eq!(previous, Some(SessionId(1)));
     let fsync = start_sync(&mut net, file.0);
@@ -69,7 +67,7 @@ fn a_fenced_mount_reports_its_buffered_writes_lost_also_after_an_upgrade() {
 #[test]
 fn the_successor_of_a_crashed_client_keeps_its_epoch_and_its_fence() {
     let mut net = Net::new(1, 1);
-    let config = net.clients[0].parts.env.config.clone();
+    let config = net.config.clone();
     net.clients[0] = Client::after_crash(config, SessionId(5), 2, net.both());
     let (previous, outputs) = refuse(&mut net, WriterRefusal::Fenced);
     assert_eq!(previous, Some(SessionId(5)));
@@ -86,11 +84,11 @@ fn the_successor_of_a_crashed_client_keeps_its_epoch_and_its_fence() {
 fn a_held_volume_ends_a_new_client_but_not_a_mounted_one() {
     let mut net = Net::new(1, 1);
     create(&mut net, 0);
-    session_loss::recover(&mut net.clients[0].parts);
+    net.end_session_undrained(0);
     refuse(&mut net, held());
-    assert!(!net.clients[0].parts.session.is_denied());
+    assert!(!net.is_denied(0));
 
-    let config = net.clients[0].parts.env.config.clone();
+    let config = net.config.clone();
     net.clients[0] = Client::new(config, 2, net.both());
     let (previous, outputs) = refuse(&mut net, held());
     assert_eq!(previous, None);

@@ -1,8 +1,9 @@
 //! Signals that end waiting calls, and what becomes of those calls.
 
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_OUTAGE_TERMINATE;
@@ -11,10 +12,10 @@ use polyfs_schema::vfs::{Call, LockKind, LockRange, OpenFlags, Outcome, RenameMo
 
 use super::cluster::{ROOT, kind_of};
 use super::content::{BOTH, create, open, read, write};
+use super::handover;
 use super::harness::Net;
 use super::locks::{A, B, set, unlock};
 use super::names::{attr, make};
-use crate::port::{CallId, Input, Signal};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(Reply::Done);
@@ -165,7 +166,9 @@ fn an_interrupted_query_stops_sending() {
     let id = stuck(&mut net, lookup(b"x"));
     assert_eq!(signal(&mut net, id, Signal::Routine), None);
     assert_eq!(signal(&mut net, id, Signal::Terminate), EINTR);
-    assert!(net.clients[0].parts.requests.is_idle() && net.clients[0].parts.tasks.is_idle());
+    // A handover waits for every request and call.
+    handover::begin(&mut net);
+    assert!(matches!(net.clients[0].poll_suspended(), Some(Ok(_))));
 }
 
 #[test]
@@ -173,13 +176,7 @@ fn an_interrupted_append_and_fsync_lose_and_repeat_nothing() {
     const FULL: u64 = 3 << 20;
     let mut net = Net::new(2, 1);
     let (ino, handle) = create(&mut net, 0);
-    write(
-        &mut net,
-        0,
-        (ino, handle),
-        0,
-        &alloc::vec![b'a'; FULL as usize],
-    );
+    write(&mut net, 0, (ino, handle), 0, &vec![b'a'; FULL as usize]);
     let append = Call::Write {
         ino,
         handle,
@@ -244,7 +241,7 @@ fn an_abandoned_create_is_not_overtaken_and_leaks_no_handle() {
     net.nodes_unreachable = false;
     let found = net.call(0, lookup(b"g"));
     assert!(found.is_ok(), "the lookup overtook the create");
-    assert!(!net.clients[0].parts.files.has_open(attr(found).ino));
+    assert!(net.reports_closed(0, attr(found).ino));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A mount whose volume is removed, or whose token is revoked.
 
+use polyfs_client::port::{Input, Output};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Renewal, SessionId};
@@ -13,8 +14,6 @@ use super::harness::Net;
 use super::locks::{A, set};
 use super::lost_locks::end_session;
 use super::names::make;
-use crate::port::{Input, Output};
-use crate::session_loss;
 
 #[test]
 fn calls_fail_at_once_lost_writes_are_reported_and_the_unmount_completes() {
@@ -52,8 +51,8 @@ fn a_volume_that_was_recreated_under_the_same_name_is_refused() {
     let mut net = Net::new(1, 1);
     create(&mut net, 0);
     let now = net.both();
+    net.end_session_undrained(0);
     let client = &mut net.clients[0];
-    session_loss::recover(&mut client.parts);
     let Some(Output::SendMaster {
         message,
         request: MasterRequest::OpenSession { .. },
@@ -67,5 +66,11 @@ fn a_volume_that_was_recreated_under_the_same_name_is_refused() {
         root: Ino(ROOT.0 + 1),
     };
     client.handle_input(now, Input::MasterAnswer { message, reply });
-    assert!(client.parts.session.is_denied());
+    let outputs = Vec::from_iter(std::iter::from_fn(|| client.poll_output()));
+    assert!(
+        outputs
+            .iter()
+            .any(|it| matches!(it, Output::Refused { .. }))
+    );
+    assert!(net.is_denied(0));
 }

@@ -1,11 +1,13 @@
 //! Suspending a client and continuing its session in another.
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::port::Input;
+use polyfs_client::{Client, ImportError, SuspendError};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Reply};
@@ -16,13 +18,11 @@ use super::harness::Net;
 use super::locks::{A, B, delegate, set, unlock};
 use super::lost_locks::end_session;
 use super::names::{attr, make};
-use crate::port::Input;
 use crate::rng::Rng;
-use crate::{Client, ImportError, SuspendError};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-fn begin(net: &mut Net) {
+pub(super) fn begin(net: &mut Net) {
     let now = net.both();
     net.clients[0].suspend(now, LIMIT).unwrap();
     net.input(0, Input::Tick);
@@ -40,7 +40,7 @@ fn suspend(net: &mut Net) -> Result<Vec<u8>, SuspendError> {
 }
 
 fn import(net: &Net, record: &[u8]) -> Result<Client, ImportError> {
-    let config = net.clients[0].parts.env.config.clone();
+    let config = net.config.clone();
     let (mut client, root) = Client::import(config, 99, net.both(), record)?;
     assert_eq!(root, ROOT);
     client.handle_input(net.both(), Input::Tick);
@@ -107,8 +107,8 @@ fn repeated_upgrades_on_a_lossy_network_fail_no_call() {
         let (mut rng, mut expected) = (Rng::new(seed), b"old".to_vec());
         net.loss_percent = 5;
         for round in 0..12 {
-            let writer = rng.below(2) as usize;
-            let data = alloc::vec![round; rng.below(9000) as usize];
+            let writer = rng.below(2);
+            let data = vec![round; rng.below(9000)];
             write(
                 &mut net,
                 writer,
@@ -117,9 +117,9 @@ fn repeated_upgrades_on_a_lossy_network_fail_no_call() {
                 &data,
             );
             expected.extend(data);
-            let name = alloc::vec![b'n', b'a' + round];
+            let name = vec![b'n', b'a' + round];
             let running = net.start(0, make(ROOT, &name, FileKind::Regular));
-            if rng.below(3) == 0 {
+            if rng.below_u64(3) == 0 {
                 suspend(&mut net).unwrap();
             } else {
                 replace(&mut net);
@@ -127,7 +127,7 @@ fn repeated_upgrades_on_a_lossy_network_fail_no_call() {
             resume(&mut net);
             let made = attr(end(&mut net, running)).ino;
             assert_eq!(net.cluster.inodes[&ROOT].entries.get(&name), Some(&made));
-            let reader = rng.below(2) as usize;
+            let reader = rng.below(2);
             let found = read(&mut net, reader, files[reader], 0, 1 << 17);
             assert!(found == expected, "seed {seed}, round {round}");
         }
@@ -285,7 +285,7 @@ fn mapped_pages_do_not_overwrite_a_change_made_after_the_lease_expired() {
 fn the_old_client_continues_after_a_refusal() {
     let (mut net, file) = with_file(1);
     let mut record = suspend(&mut net).unwrap();
-    let mut config = net.clients[0].parts.env.config.clone();
+    let mut config = net.config.clone();
     config.read_only = true;
     let refused = Client::import(config, 1, net.both(), &record);
     assert!(matches!(refused, Err(ImportError::Mismatch { .. })));
@@ -296,7 +296,12 @@ fn the_old_client_continues_after_a_refusal() {
     let queued = net.start(0, read_call(file));
     net.pass(SESSION_TERM * 2);
     assert!(!net.outcomes.contains_key(&(0, queued)));
-    assert!(net.clients[0].parts.session.is_valid(net.now));
+    // A renewal's number rises only when the client has accepted the response to the one before.
+    let [.., (sent, confirmed), (_, latest)] = net.renewals[0][..] else {
+        panic!("the session was not renewed");
+    };
+    assert!(confirmed < latest && net.now < sent + SESSION_TERM);
+    assert_eq!(net.clients[0].session_id(), Some(SessionId(1)));
     resume(&mut net);
     assert_eq!(
         end(&mut net, queued),

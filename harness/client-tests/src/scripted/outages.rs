@@ -1,10 +1,10 @@
 //! Dirty data through outages that outlast calls, leases and sessions.
 
-use alloc::vec;
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::LossCause;
+use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::CALL_DEADLINE;
@@ -15,8 +15,6 @@ use polyfs_schema::volume::{MountTimeout, VolumeSettings};
 use super::cluster::ROOT;
 use super::content::{create, end, read, start_sync, sync, write};
 use super::harness::Net;
-use crate::LossCause;
-use crate::port::Input;
 
 const OUTAGE: Duration = Duration::from_secs(100);
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,7 +31,7 @@ fn expire_session(net: &mut Net, ino: Ino) {
 }
 
 fn losses(net: &mut Net) -> Vec<(Vec<u8>, LossCause)> {
-    let notices = core::iter::from_fn(|| net.clients[0].poll_notice());
+    let notices = std::iter::from_fn(|| net.clients[0].poll_notice());
     notices.filter_map(|it| Some((it.path, it.loss?))).collect()
 }
 

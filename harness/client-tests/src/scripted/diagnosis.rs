@@ -1,7 +1,8 @@
 //! What calls wait for, and the causes of EIO.
 
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::diagnosis::{IoCause, Resource};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
@@ -13,7 +14,6 @@ use super::harness::Net;
 use super::locks::{A, B};
 use super::lost_locks::{end_session, uses};
 use super::names::make;
-use crate::diagnosis::{IoCause, Resource};
 
 #[test]
 fn a_timeout_names_what_the_call_waited_for() {

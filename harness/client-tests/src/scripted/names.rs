@@ -1,8 +1,8 @@
 //! Names, routing, retries, slots, locks.
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::Input;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, NodeId};
@@ -14,7 +14,6 @@ use polyfs_schema::vfs::{
 
 use super::cluster::{ROOT, kind_of, same_region};
 use super::harness::Net;
-use crate::port::Input;
 
 pub(super) fn attr(outcome: polyfs_schema::vfs::Outcome) -> Attr {
     match outcome {

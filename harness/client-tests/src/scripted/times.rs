@@ -1,6 +1,6 @@
 //! Deferred mtime updates: how far the committed time lags the committed data, and what each mount sees.
 
-use core::time::Duration;
+use std::time::Duration;
 
 use polyfs_schema::attr::{SetAttr, SetTime};
 use polyfs_schema::error::FsError;

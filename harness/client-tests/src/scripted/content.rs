@@ -1,10 +1,9 @@
 //! File content: write-back, truncation, holes, and leases between two mounts.
 
-use alloc::vec;
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::port::{CallId, Input};
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
@@ -18,7 +17,6 @@ use super::cluster::{ROOT, kind_of};
 use super::harness::Net;
 use super::names::attr;
 use super::times::times;
-use crate::port::{CallId, Input};
 use crate::rng::Rng;
 
 pub(super) const BOTH: OpenFlags = OpenFlags::READ_WRITE;
@@ -351,15 +349,19 @@ fn unmount_ends_without_a_cluster() {
 }
 
 fn step(net: &mut Net, rng: &mut Rng, model: &mut Vec<u8>, ino: Ino, handles: &[Handle]) {
-    let client = rng.below(handles.len() as u64) as usize;
+    let client = rng.below(handles.len());
     let handle = handles[client];
-    let span = if rng.below(2) == 0 { 6000 } else { 2_500_000 };
-    let offset = rng.below(span);
-    let most = if rng.below(4) == 0 { 1 << 20 } else { 3000 };
-    let len = 1 + rng.below(most);
+    let span = if rng.below_u64(2) == 0 {
+        6000
+    } else {
+        2_500_000
+    };
+    let offset = rng.below_u64(span);
+    let most = if rng.below_u64(4) == 0 { 1 << 20 } else { 3000 };
+    let len = 1 + rng.below_u64(most);
     let end = (offset + len) as usize;
     let at = offset as usize;
-    match rng.below(10) {
+    match rng.below_u64(10) {
         0..=3 => {
             let data = vec![rng.next() as u8; len as usize];
             write(net, client, (ino, handle), offset, &data);
@@ -379,7 +381,7 @@ fn step(net: &mut Net, rng: &mut Rng, model: &mut Vec<u8>, ino: Ino, handles: &[
                 AllocateMode::Zero,
                 AllocateMode::ZeroKeepSize,
             ];
-            let mode = modes[rng.below(5) as usize];
+            let mode = modes[rng.below(5)];
             let call = Call::Allocate {
                 ino,
                 handle,
@@ -396,7 +398,7 @@ fn step(net: &mut Net, rng: &mut Rng, model: &mut Vec<u8>, ino: Ino, handles: &[
                 model[from..to].fill(0);
             }
         }
-        7 => net.pass(Duration::from_millis(rng.below(3000))),
+        7 => net.pass(Duration::from_millis(rng.below_u64(3000))),
         _ => {
             let got = read(net, client, (ino, handle), offset, len as u32);
             let (from, to) = (at.min(model.len()), end.min(model.len()));
@@ -466,7 +468,7 @@ fn two_mounts_write_and_read_at_once() {
         let mut model = vec![0_u8; 64 * 50_000];
         let mut calls = Vec::new();
         for number in 0..64_u64 {
-            let client = rng.below(2) as usize;
+            let client = rng.below(2);
             let handle = handles[client];
             let offset = number * 50_000;
             let data = Bytes::from(vec![number as u8 + 1; 50_000]);
@@ -496,7 +498,7 @@ fn two_mounts_write_and_read_at_once() {
                 };
                 calls.push((client, net.start(client, fsync)));
             }
-            net.pass(Duration::from_millis(rng.below(30)));
+            net.pass(Duration::from_millis(rng.below_u64(30)));
         }
         let over = net.run_until(Duration::from_secs(60), |net| {
             calls.iter().all(|call| net.outcomes.contains_key(call))
@@ -567,12 +569,12 @@ fn writers_that_wait_for_memory_resume_when_dirty_data_is_lost() {
     };
     let waiting = net.start(0, waiting);
     assert!(!net.outcomes.contains_key(&(0, waiting)), "memory is full");
-    crate::content::outage::lose_dirty(
-        &mut net.clients[0].parts.content_context(),
-        full.0,
-        FsError::Io,
-    );
-    net.input(0, Input::Tick);
+    net.cluster.inodes.remove(&full.0);
+    net.partitioned = false;
+    net.run_until(Duration::from_secs(10), |net| {
+        net.clients[0].write_losses() > 0 || net.outcomes.contains_key(&(0, waiting))
+    });
+    assert_eq!(net.clients[0].write_losses(), 1);
     assert!(net.outcomes.contains_key(&(0, waiting)), "it is free");
 }
 

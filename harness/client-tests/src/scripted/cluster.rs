@@ -4,9 +4,7 @@
 
 mod leases;
 
-use alloc::collections::{BTreeMap, VecDeque};
-use alloc::vec;
-use alloc::vec::Vec;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind, Name, NewInode, SetTime};
@@ -67,7 +65,7 @@ pub(super) struct Cluster {
     /// The number of metadata queries.
     pub queries: u64,
     /// For each data read: whether it names a leadership that has served an earlier one.
-    pub reads_led: core::cell::RefCell<Vec<bool>>,
+    pub reads_led: std::cell::RefCell<Vec<bool>>,
     slots: BTreeMap<(GroupId, SessionId, u8), (u64, Answer)>,
     leases: BTreeMap<Ino, Leases>,
     /// The lock records, as in a region. A request that meets a delegation is refused, and the delegation recalled.

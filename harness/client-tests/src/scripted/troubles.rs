@@ -1,8 +1,8 @@
 //! Which waits and failures a mount blames on the cluster.
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::{CallId, Input};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
@@ -14,7 +14,6 @@ use super::content::{create, end};
 use super::harness::Net;
 use super::locks::{A, B};
 use super::names::make;
-use crate::port::{CallId, Input};
 
 const SECOND: Duration = Duration::from_secs(1);
 

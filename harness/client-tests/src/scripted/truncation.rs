@@ -1,7 +1,5 @@
 //! A pending truncation is completed before the file grows, and no earlier: its chunk may be lost.
 
-use alloc::vec;
-
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, Handle, Reply};

@@ -1,6 +1,7 @@
 //! When the kernel may keep a file's cached pages, and how writes through memory mappings are saved.
 
 use bytes::Bytes;
+use polyfs_client::port::Input;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
@@ -12,7 +13,6 @@ use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply, SeekWhat};
 use super::content::{BOTH, create, open, read, sync, write};
 use super::harness::Net;
 use super::names::attr;
-use crate::port::Input;
 
 fn close(net: &mut Net, client: usize, ino: Ino, handle: Handle) {
     let owner = polyfs_schema::vfs::LockOwner(1);
@@ -133,7 +133,7 @@ fn a_shared_lease_is_released_at_once_despite_mapped_pages() {
     write(&mut net, 0, file, 0, b"abc");
     sync(&mut net, 0, file.0);
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
-    let mine = net.clients[0].parts.session.live().expect("it is open").id;
+    let mine = net.clients[0].session_id().expect("it is open");
     net.lose_leases(|cluster| drop(cluster.grant(mine, file.0, LeaseKind::Shared)));
 
     let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
@@ -199,7 +199,7 @@ fn a_writable_handle_reads_under_the_exclusive_lease() {
         read(&mut net, 0, ours, 0, 3);
         let theirs = (ours.0, open(&mut net, 1, ours.0, flags));
         assert_eq!(&read(&mut net, 1, theirs, 0, 3)[..], b"abc");
-        let session = net.clients[1].parts.session.live().expect("it is open").id;
+        let session = net.clients[1].session_id().expect("it is open");
         assert_eq!(net.cluster.held_by(session, ours.0), Some(least));
         close(&mut net, 1, theirs.0, theirs.1);
     }
@@ -255,7 +255,7 @@ fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
             size: 4096,
         },
     );
-    let session = net.clients[0].parts.session.live().expect("it is open").id;
+    let session = net.clients[0].session_id().expect("it is open");
     let recall = Recall {
         want: RecallKind::Release,
         ..net.cluster.flush(session, ino, 0)

@@ -1,9 +1,8 @@
 //! Lookups that also acquire the lease of a file that is predicted to be read.
 
-use alloc::vec::Vec;
-use alloc::{format, vec};
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::Input;
 use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
@@ -12,7 +11,6 @@ use super::cluster::{ROOT, kind_of, same_region};
 use super::content::{BOTH, open, write};
 use super::harness::Net;
 use super::names::attr;
-use crate::port::Input;
 
 const READ: OpenFlags = OpenFlags {
     write: false,

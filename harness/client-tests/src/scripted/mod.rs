@@ -1,10 +1,5 @@
 //! Tests of the client over a small scripted cluster.
-#![expect(
-    clippy::cast_possible_truncation,
-    clippy::wildcard_enum_match_arm,
-    clippy::too_many_lines,
-    reason = "a failed test panics, and the cluster is a toy"
-)]
+#![expect(clippy::too_many_lines, reason = "the cluster is a toy")]
 
 mod barriers;
 mod cluster;

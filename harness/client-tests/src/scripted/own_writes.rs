@@ -1,8 +1,9 @@
 //! Which mtime the kernel gets after the mount's own writes, and so whether it keeps its pages.
 
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_schema::attr::{Attr, SetAttr};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle};
@@ -10,7 +11,6 @@ use polyfs_schema::vfs::{Call, Handle};
 use super::content::{BOTH, create, open, sync, write};
 use super::harness::Net;
 use super::names::attr;
-use crate::kernel_cache::{AttrReply, AttrRequest};
 
 type File = (Ino, Handle);
 

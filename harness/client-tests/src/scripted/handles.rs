@@ -1,6 +1,6 @@
 //! File handles: which errors each reports, and how open and O_APPEND apply to each.
 
-use core::time::Duration;
+use std::time::Duration;
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::SESSION_RENEWAL;
@@ -100,7 +100,9 @@ fn an_open_that_could_not_truncate_leaves_nothing_open() {
         },
     };
     assert!(net.call(0, truncate).is_err());
-    assert!(!net.clients[0].parts.files.has_open(file.0));
+    net.partitioned = false;
+    net.pass(Duration::from_secs(8));
+    assert!(net.reports_closed(0, file.0));
 }
 
 #[test]
@@ -109,20 +111,10 @@ fn a_directory_is_open_while_it_is_listed() {
     let Ok(Reply::Opened(handle)) = net.call(0, Call::OpenDir { ino: ROOT }) else {
         panic!("not opened");
     };
-    assert!(
-        net.clients[0]
-            .parts
-            .files
-            .is_open(&net.clients[0].parts.tasks, ROOT)
-    );
+    assert!(!net.reports_closed(0, ROOT));
     let close = Call::ReleaseDir { handle };
     assert_eq!(net.call(0, close), Ok(Reply::Done));
-    assert!(
-        !net.clients[0]
-            .parts
-            .files
-            .is_open(&net.clients[0].parts.tasks, ROOT)
-    );
+    assert!(net.reports_closed(0, ROOT));
 }
 
 /// cp(1) checks the result of close(2), and nothing later.

@@ -1,7 +1,6 @@
 //! What happens to uncommitted data when a lease expires or is lost.
 
-use alloc::vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_schema::attr::SetAttr;
@@ -9,6 +8,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, SESSION_RENEWAL};
 use polyfs_schema::request::LeaseKind;
+use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{AllocateMode, Call, LockOwner, OpenFlags, Reply};
 
 use super::cluster::ROOT;
@@ -233,8 +233,8 @@ fn writes_after_a_lost_write_are_saved() {
 fn an_idle_lease_holder_learns_of_new_replicas() {
     let mut net = Net::new(1, 3);
     let file = create(&mut net, 0);
-    let group = net.clients[0].parts.regions.meta_group(file.0).unwrap();
-    let replicas = |net: &Net| net.clients[0].parts.regions.replicas(group).count();
+    let group = net.line(Space::Meta, file.0.place()).group;
+    let replicas = |net: &Net| net.clients[0].replica_nodes(group).len();
     for line in &mut net.cluster.map_for_clients {
         line.replicas.truncate(1);
     }

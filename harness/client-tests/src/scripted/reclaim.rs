@@ -1,8 +1,8 @@
 //! Below level 10, the writer of an exclusive volume keeps its locks when its session ends (P21).
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::Output;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
@@ -18,8 +18,6 @@ use super::handover::upgrade;
 use super::harness::Net;
 use super::locks::{A, B, delegate, set, unlock};
 use super::lost_locks::{text, uses};
-use crate::port::Output;
-use crate::session_loss;
 
 fn set_exclusive(net: &mut Net, is_on: bool) {
     net.clients[0].set_volume_settings(VolumeSettings::default().with(Setting::Exclusive, is_on));
@@ -155,7 +153,7 @@ fn a_volume_that_became_shared_loses_its_locks() {
 fn a_fenced_mount_loses_its_locks() {
     let (mut net, file) = locked_file(5);
     write(&mut net, 0, file, 0, b"dirty");
-    session_loss::recover(&mut net.clients[0].parts);
+    net.end_session_undrained(0);
     let (_, outputs) = refuse(&mut net, WriterRefusal::Fenced);
     assert!(
         outputs

@@ -1,24 +1,26 @@
 //! Clients and a cluster on a seeded network that loses, delays and duplicates messages.
 
-use alloc::collections::BTreeMap;
-use alloc::string::String;
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_schema::ids::{NodeId, SessionId};
+use polyfs_client::port::{CallId, Input, MessageId, Output};
+use polyfs_client::{Client, ClientConfig};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::LEASE_TERM;
-use polyfs_schema::master_rpc::MasterReply;
-use polyfs_schema::place::Ino;
-use polyfs_schema::request::Request;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::request::{Answer, MetaOp, Refusal, Request, RequestBody, Space};
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, Outcome};
 
-use super::cluster::{Cluster, Sent};
+use super::cluster::{Cluster, ROOT, Sent};
 use super::slow_links::Bottleneck;
-use crate::port::{CallId, Input, MessageId, Output};
 use crate::rng::Rng;
-use crate::{Client, ClientConfig};
+
+/// The default size of a client's write-back buffer.
+pub(super) const BUFFER_BYTES: usize = 3 << 20;
 
 enum Event {
     Arrive(usize, MessageId, NodeId, Request, Bytes),
@@ -28,6 +30,8 @@ enum Event {
 
 pub(super) struct Net {
     pub clients: Vec<Client>,
+    /// The configuration of every client.
+    pub config: ClientConfig,
     pub cluster: Cluster,
     pub loss_percent: u64,
     pub partitioned: bool,
@@ -50,6 +54,12 @@ pub(super) struct Net {
     pub unsaved: Option<(usize, Call)>,
     /// The times of all page invalidations.
     pub invalidations: Vec<Instant>,
+    /// Each region and node that a request was sent to.
+    pub routes: BTreeSet<(GroupId, NodeId)>,
+    /// The time and number of the session renewals that each client has sent.
+    pub renewals: Vec<Vec<(Instant, Renewal)>>,
+    /// The inodes that clients have reported as not open.
+    closed: Vec<Ino>,
     pub now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     asked: BTreeMap<u64, (usize, MessageId)>,
@@ -60,9 +70,23 @@ pub(super) struct Net {
 
 impl Net {
     pub(super) fn new(clients: usize, seed: u64) -> Self {
+        Self::with(clients, seed, Cluster::new(), BUFFER_BYTES)
+    }
+
+    pub(super) fn with(
+        clients: usize,
+        seed: u64,
+        cluster: Cluster,
+        write_back_bytes_max: usize,
+    ) -> Self {
         let mut net = Self {
             clients: Vec::new(),
-            cluster: Cluster::new(),
+            config: ClientConfig {
+                volume: String::from("v"),
+                read_only: false,
+                write_back_bytes_max,
+            },
+            cluster,
             loss_percent: 0,
             partitioned: false,
             bottleneck: Bottleneck::default(),
@@ -76,6 +100,9 @@ impl Net {
             locks_lost: Vec::new(),
             unsaved: None,
             invalidations: Vec::new(),
+            routes: BTreeSet::new(),
+            renewals: vec![Vec::new(); clients],
+            closed: Vec::new(),
             now: Instant(1_000_000_000),
             events: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -84,11 +111,7 @@ impl Net {
             calls: 0,
         };
         for index in 0..clients {
-            let config = ClientConfig {
-                volume: String::from("v"),
-                read_only: false,
-                write_back_bytes_max: 3 << 20,
-            };
+            let config = net.config.clone();
             net.clients
                 .push(Client::new(config, seed * 10 + index as u64, net.both()));
         }
@@ -122,16 +145,16 @@ impl Net {
     }
 
     fn delay(&mut self) -> Duration {
-        let slow = self.loss_percent > 0 && self.rng.below(20) == 0;
+        let slow = self.loss_percent > 0 && self.rng.below_u64(20) == 0;
         Duration::from_millis(if slow {
-            self.rng.below(900)
+            self.rng.below_u64(900)
         } else {
-            1 + self.rng.below(3)
+            1 + self.rng.below_u64(3)
         })
     }
 
     fn lost(&mut self) -> bool {
-        self.partitioned || self.rng.below(100) < self.loss_percent
+        self.partitioned || self.rng.below_u64(100) < self.loss_percent
     }
 
     pub(super) fn input(&mut self, client: usize, input: Input) {
@@ -157,6 +180,13 @@ impl Net {
                     payload,
                 } => {
                     let delay = delay + self.bottleneck.carry(self.now, &payload);
+                    self.routes.insert((request.header.group, node));
+                    if let RequestBody::MetaOp(
+                        MetaOp::NotOpen { inos } | MetaOp::NotOpenIn { inos, .. },
+                    ) = &request.body
+                    {
+                        self.closed.extend(inos);
+                    }
                     self.sent_to_dead_node += usize::from(self.dead == Some(node));
                     if !self.lost() && !self.nodes_unreachable && self.dead != Some(node) {
                         let event = Event::Arrive(client, message, node, request, payload);
@@ -164,6 +194,9 @@ impl Net {
                     }
                 }
                 Output::SendMaster { message, request } => {
+                    if let MasterRequest::Renew { renewal, .. } = request {
+                        self.renewals[client].push((self.now, renewal));
+                    }
                     let input = if self.master_unreachable {
                         Input::MasterSilent { message }
                     } else {
@@ -216,7 +249,7 @@ impl Net {
         let reply_to = self.order;
         self.asked.insert(reply_to, (client, message));
         let read = self.cluster.request(node, reply_to, request, payload);
-        for sent in core::mem::take(&mut self.cluster.sent) {
+        for sent in std::mem::take(&mut self.cluster.sent) {
             let delay = self.delay();
             match sent {
                 Sent::Answer(to, answer) => {
@@ -265,7 +298,7 @@ impl Net {
             match event {
                 Event::Arrive(client, message, node, request, payload) => {
                     self.execute(client, message, node, &request, &payload);
-                    if self.loss_percent > 0 && self.rng.below(10) == 0 {
+                    if self.loss_percent > 0 && self.rng.below_u64(10) == 0 {
                         self.execute(client, message, node, &request, &payload);
                     }
                 }
@@ -288,13 +321,53 @@ impl Net {
     }
 
     pub(super) fn call(&mut self, client: usize, call: Call) -> Outcome {
-        let shown = alloc::format!("{call:?}");
+        let shown = format!("{call:?}");
         let id = self.start(client, call);
         let over = self.run_until(Duration::from_secs(60), |net| {
             net.outcomes.contains_key(&(client, id))
         });
         assert!(over, "no outcome of {}", &shown[..shown.len().min(200)]);
         self.outcomes[&(client, id)].clone()
+    }
+
+    /// The cluster's region at a place.
+    pub(super) fn line(&self, space: Space, place: Place) -> &RegionLine {
+        let holds = |line: &&RegionLine| line.space == space && line.places.contains(place);
+        self.cluster.lines.iter().find(holds).expect("no gaps")
+    }
+
+    /// Tells a client at once that its session has ended, by refusing a query. Its reaction is left for the test to poll.
+    pub(super) fn end_session_undrained(&mut self, client: usize) {
+        self.calls += 1;
+        let (now, id) = (self.both(), CallId(self.calls));
+        let client = &mut self.clients[client];
+        let ino = Ino::new(ROOT.place(), 99);
+        let call = Call::GetAttr { ino };
+        client.handle_input(now, Input::Call { id, call });
+        let outputs = Vec::from_iter(std::iter::from_fn(|| client.poll_output()));
+        let [Output::Send { message, .. }] = outputs[..] else {
+            panic!("not one query: {outputs:?}");
+        };
+        let refusal = Input::Answer {
+            message,
+            answer: Answer::Refused(Refusal::SessionEnded),
+            payload: Bytes::new(),
+        };
+        client.handle_input(now, refusal);
+        assert_eq!(client.session_id(), None);
+    }
+
+    /// Whether a client fails a call at once, because it has lost access to its volume.
+    pub(super) fn is_denied(&mut self, client: usize) -> bool {
+        let id = self.start(client, Call::GetAttr { ino: ROOT });
+        self.outcomes.get(&(client, id)) == Some(&Err(FsError::Access))
+    }
+
+    /// Asks a client whether an inode is open. Returns whether it reports that it is not.
+    pub(super) fn reports_closed(&mut self, client: usize, ino: Ino) -> bool {
+        self.closed.clear();
+        self.input(client, Input::AskOpen { inos: vec![ino] });
+        self.run_until(Duration::from_secs(1), |net| net.closed.contains(&ino))
     }
 
     /// Partitions all clients for longer than a lease term, and applies `meanwhile` to the cluster.

@@ -1,20 +1,20 @@
 //! The deadlines of calls that wait for one another.
 
-use alloc::vec;
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::CallId;
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CALL_DEADLINE, LEASE_TERM};
 use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{Call, Handle, RenameMode, Reply};
 
 use super::cluster::ROOT;
 use super::content::{BOTH, create, end, open, start_sync, sync, write};
 use super::harness::Net;
 use super::names::{attr, make};
-use crate::port::CallId;
 
 const A_SECOND: Duration = Duration::from_secs(1);
 
@@ -159,9 +159,7 @@ fn a_slow_listing_is_not_resent_to_the_same_node_soon() {
     let mut net = Net::new(1, 5);
     create(&mut net, 0);
     net.pass(A_SECOND);
-    let regions = &net.clients[0].parts.regions;
-    let line = regions.find(polyfs_schema::request::Space::Meta, ROOT.place());
-    net.dead = line.expect("the root is somewhere").leader;
+    net.dead = net.line(Space::Meta, ROOT.place()).leader;
     let list = Call::ReadDir {
         ino: ROOT,
         handle: Handle(0),

@@ -1,7 +1,5 @@
 //! The fake cluster's leases: holders, waiters and recalls.
 
-use alloc::vec::Vec;
-
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, SessionId};

@@ -1,7 +1,6 @@
 //! Locks that are lost with a session, as all are below level 10: their holders get errors (P8).
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_schema::attr::{FileKind, SetAttr};

@@ -1,8 +1,8 @@
 //! Lock delegations: lock calls that send no request, and how a delegation ends (P8).
 
-use alloc::vec::Vec;
-use core::time::Duration;
+use std::time::Duration;
 
+use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::limits::LOCK_CALLS_ASKED;
@@ -14,7 +14,6 @@ use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags
 
 use super::content::{create, open};
 use super::harness::Net;
-use crate::port::Input;
 use crate::rng::Rng;
 
 pub(super) const A: LockOwner = LockOwner(1);
@@ -290,10 +289,14 @@ fn locks_behave_as_on_one_machine_despite_message_faults() {
         for step in 0..80 {
             // Mostly use one mount, so that it keeps the delegation for a while.
             let usual = usize::from(step / 20 % 2 == 0);
-            let client = if rng.below(8) == 0 { 1 - usual } else { usual };
-            let owner = [A, B][usize::from(rng.below(2) == 0)];
-            let (who, at) = ((client, owner), rng.below(3));
-            let (call, outcome) = match rng.below(5) {
+            let client = if rng.below_u64(8) == 0 {
+                1 - usual
+            } else {
+                usual
+            };
+            let owner = [A, B][usize::from(rng.below_u64(2) == 0)];
+            let (who, at) = ((client, owner), rng.below_u64(3));
+            let (call, outcome) = match rng.below_u64(5) {
                 0 => {
                     let mut found = expected.in_the_way(who, byte(at));
                     if let Some(range) = &mut found {
@@ -333,14 +336,14 @@ fn calls_during_a_grant_or_return_take_effect_exactly_once() {
             let mut calls = Vec::new();
             for (at, held) in held.iter_mut().enumerate() {
                 let (owner, at) = (LockOwner(at as u64), at as u64);
-                if rng.below(3) == 0 {
+                if rng.below_u64(3) == 0 {
                     continue;
                 }
                 let call = if *held { unlock } else { set };
                 *held = !*held;
                 calls.push(net.start(0, call(ino, owner, at)));
             }
-            if rng.below(3) == 0 {
+            if rng.below_u64(3) == 0 {
                 net.start(1, test(ino, A, 9));
             }
             let done = |net: &Net| calls.iter().all(|id| net.outcomes.contains_key(&(0, *id)));
