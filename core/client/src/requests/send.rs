@@ -108,9 +108,7 @@ pub(crate) fn submit_at(
 }
 
 pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
-    cx.requests.uncount(id);
-    cx.requests.parked.remove(&id);
-    cx.requests.lingering.retain(|_, other| *other != id);
+    withdraw(cx, id);
     let now = cx.env.now.mono;
     let doubts_locks = cx.locks.may_be_lost(cx.session, cx.env);
     let Some(pending) = cx.requests.open.get_mut(&id) else {
@@ -207,6 +205,13 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         request,
         payload: pending.payload.clone(),
     });
+}
+
+/// Removes what an earlier attempt has left: its count in flight, and its place among the waiting requests.
+fn withdraw(cx: &mut RequestContext<'_>, id: RequestId) {
+    cx.requests.uncount(id);
+    cx.requests.parked.remove(&id);
+    cx.requests.lingering.retain(|_, other| *other != id);
 }
 
 /// The follower that should serve a read: a local one at first, and any other once the leader is late.
