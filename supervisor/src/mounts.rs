@@ -505,6 +505,9 @@ impl Mounts {
         command.args(source.is_read_only.then_some("--read-only"));
         // The directory is new for each mount, so as a label it would start new series.
         command.env("POLYFS_MOUNT_LABEL", self.config.label);
+        // Without this, the mount keeps the type `fuse`, the only one that a supervisor of 0.4.0 recognises.
+        let method = std::env::var_os("POLYFS_MOUNT_SYNC");
+        command.env("POLYFS_MOUNT_SYNC", method.unwrap_or_else(|| "auto".into()));
         let id = u128::from_str_radix(&crate::unique_id()?.replace('-', ""), 16)?;
         let id = MountId(u64::try_from(id % u128::from(u64::MAX))?);
         if self.is_for_engine {

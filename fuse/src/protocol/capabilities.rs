@@ -13,8 +13,15 @@ pub(crate) const READER_THREADS: usize = 2;
 pub(crate) const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 43);
 
 /// Whether `POLYFS_MOUNT_SYNC` has this value. `none` uses no loop device, and `page` the method for kernels before 6.18.
+///
+/// A supervisor of 0.4.0 starts the mounts of this release during an upgrade, and would not find one of the type `fuseblk`. It
+/// sets only their label.
 pub(crate) fn sync_method_is(name: &str) -> bool {
-    std::env::var_os("POLYFS_MOUNT_SYNC").is_some_and(|value| value == name)
+    let label = std::env::var_os("POLYFS_MOUNT_LABEL");
+    match std::env::var_os("POLYFS_MOUNT_SYNC") {
+        Some(method) => method == name,
+        None => name == "none" && label.is_some_and(|it| it == "docker" || it == "kubernetes"),
+    }
 }
 
 /// What differs between kernels.
