@@ -165,6 +165,11 @@ fn succeeds(task: &Task, container: &Value) -> bool {
     is_alike && task.created_ms > parse_time_ms(&container["Created"])
 }
 
+/// Below feature level 11 the cluster does not know which containers run, so any volume may have one.
+fn may_have_successor(reply: &TaskReply, container: &Value) -> bool {
+    !matches!(reply, TaskReply::Tasks(all) if !all.iter().any(|it| succeeds(it, container)))
+}
+
 fn is_candidate(container: &ContainerSummary) -> bool {
     matches!(container.state, Some(State::CREATED | State::EXITED))
         && !engine::volumes_of(container).is_empty()
@@ -286,7 +291,7 @@ impl Starter {
         let own = serde_json::to_value(self.docker.inspect_container(id, None).await?)?;
         for name in names {
             let reply = tasks::request(&self.dir, &TaskRequest::List(name.clone())).await?;
-            if matches!(reply, TaskReply::Tasks(all) if all.iter().any(|it| succeeds(it, &own))) {
+            if may_have_successor(&reply, &own) {
                 return Ok(true);
             }
         }
@@ -313,6 +318,12 @@ mod tests {
 
     const NO_CLUSTER: &str = "error while mounting volume '': VolumeDriver.Mount: no response";
     const NO_PORT: &str = "port is already allocated";
+
+    #[test]
+    fn a_fenced_container_stays_stopped_while_the_running_ones_are_unknown() {
+        assert!(may_have_successor(&TaskReply::Unsupported, &json!({})));
+        assert!(!may_have_successor(&TaskReply::Tasks(vec![]), &json!({})));
+    }
 
     fn stopped(policy: &str, started_at: &str, error: &str) -> ContainerInspectResponse {
         let state = json!({"Running": false, "StartedAt": started_at, "Error": error});
