@@ -6,15 +6,13 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{BootNumber, NodeId, VolumeId};
-pub use crate::pool::{ALL_NODES_MAX, PolicyError, TAG_BYTES_MAX};
+pub use crate::pool::{ALL_NODES_MAX, ENCRYPTED, PolicyError, TAG_BYTES_MAX};
 use crate::status::Verdict;
 
 /// The tag of the nodes that metadata prefers.
 pub const SSD: &str = "ssd";
 /// The tag of a node on a rotating disk.
 pub const HDD: &str = "hdd";
-/// The tag of a node that PolyFS encrypts. Operators may give it to nodes that are encrypted in another way.
-pub const ENCRYPTED: &str = "encrypted";
 /// The most tags of a node.
 pub const TAGS_MAX: usize = 16;
 /// The most voters of a group.

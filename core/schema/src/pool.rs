@@ -13,6 +13,8 @@ use thiserror::Error;
 use crate::ids::{GroupId, NodeId, ReplicaId, VolumeId};
 use crate::place::{PLACES, Place, Places};
 
+/// The tag of a node that PolyFS encrypts. Operators may give it to nodes that are encrypted in another way.
+pub const ENCRYPTED: &str = "encrypted";
 /// The most pools that a cluster has at once.
 pub const POOLS_MAX: usize = 1024;
 /// The places of one pool, and so the most regions that it can have.
@@ -62,7 +64,7 @@ impl Policy {
     /// Whether only encrypted nodes may store the volume, its metadata included.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.disks.as_deref() == Some(crate::placement::ENCRYPTED)
+        self.disks.as_deref() == Some(ENCRYPTED)
     }
 
     /// Whether sealed blocks keep its promises. Their shards lie on any nodes, and survive the loss of two.

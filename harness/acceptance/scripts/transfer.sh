@@ -4,7 +4,7 @@ set -Eeuo pipefail
 polyfs=$1
 export POLYFS_WAYPOINT=$2 LC_ALL=C.UTF-8
 trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
-trap 'for it in m dense; do "$polyfs" umount "$it" >/dev/null 2>&1 || true; done' EXIT
+trap '{ "$polyfs" umount m || true; "$polyfs" umount dense || true; } >/dev/null 2>&1' EXIT
 
 volume() { "$polyfs" volume "$@"; }
 fails() {

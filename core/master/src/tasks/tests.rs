@@ -109,10 +109,11 @@ impl Master {
     /// The final response, and how long it took.
     fn claim(&mut self, mount: MountId, task: &Task) -> (TaskReply, Duration) {
         for waited in (0..80).map(Duration::from_secs) {
-            match self.ask(&claim(mount, task, waited)) {
-                TaskReply::Wait(_) => self.tick(),
-                reply => return (reply, waited),
+            let reply = self.ask(&claim(mount, task, waited));
+            if !matches!(reply, TaskReply::Wait(_)) {
+                return (reply, waited);
             }
+            self.tick();
         }
         panic!("the claim waits for ever")
     }
