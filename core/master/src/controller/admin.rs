@@ -153,15 +153,11 @@ impl Survey<'_> {
         let unmet = here
             .map(|info| info.goal)
             .filter(|goal| nodes_needed(self, *goal).is_some() || lacks_domains(self, *goal));
-        // Of the groups outside pools, only those that hold the metadata of encrypted volumes require a tag.
-        let weakens_metadata = unmet
-            .clone()
-            .any(|goal| goal.pool.is_none() && goal.tier > 0);
-        let encrypted = self.state.encrypted_volumes().filter(|_| weakens_metadata);
-        losses.extend(
-            volume_names(self.state, unmet.filter_map(|it| it.pool).chain(encrypted))
-                .map(|volumes| RefusalReason::BreaksPolicy { node, volumes }),
-        );
+        let broken = volume_names(self.state, unmet.filter_map(|it| it.pool))
+            .map(|volumes| RefusalReason::BreaksPolicy { node, volumes });
+        let narrowed = self.narrowed_by_drain(node);
+        let narrowed = narrowed.filter(|it| Some(it) != broken.as_ref());
+        losses.extend(broken.into_iter().chain(narrowed));
         let mut layout = self.layout();
         layout.rules.pace = usize::MAX;
         let mut unplaceable = Vec::new();

@@ -38,6 +38,9 @@ impl<'s, 'a> Plan<'s, 'a> {
     pub(super) fn decide(mut self) -> (Vec<Output>, SortedMap<GroupId, NodeId>) {
         let survey = self.survey;
         self.propose_liveness_changes();
+        if let Some(entry) = survey.end_of_plain_metadata() {
+            self.propose(entry);
+        }
         self.destroy_unplaced_replicas();
         self.plan_transfers();
         // Nothing else is placed while the master group grows on live nodes.

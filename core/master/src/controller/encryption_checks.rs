@@ -1,22 +1,26 @@
 //! Refuses a policy that would leave an encrypted volume's bytes on plain nodes, or that would weaken the metadata, which
-//! only encrypted nodes hold while there is such a volume.
+//! only encrypted nodes hold while there is such a volume. Drains and upgrades follow the same rule, [`lacking_replicas`].
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::placement::{ENCRYPTED, Tags};
 use polyfs_schema::pool::{Policy, PolicyError, Replicas};
+use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{CloneEntry, NewClone, VolumeChange, VolumeEntry, VolumeRequest};
 
+use super::survey::{NodeSurvey, Survey, target_replica_count};
+use super::volume_health::volume_names;
 use super::{Controller, abridged};
-use crate::domains::Topology;
+use crate::domains::{Domain, Topology};
+use crate::entry::{Entry, Role};
 use crate::state::MasterState;
-use crate::state::encryption::holds_metadata;
+use crate::state::encryption::{PLAIN_METADATA, holds_metadata};
 
 impl Controller {
     /// Checks a request whose policy has been resolved.
@@ -84,7 +88,7 @@ impl Controller {
         }
     }
 
-    /// The metadata must get as many voters, machines and zones on the encrypted nodes as it would on all.
+    /// Checks a policy that would restrict the metadata to the encrypted nodes, or give it more replicas there.
     fn check_metadata(&self, state: &MasterState, policy: &Policy) -> Result<(), PolicyError> {
         if state.level < Level::ENCRYPTED_METADATA {
             return match policy.is_encrypted() {
@@ -92,31 +96,96 @@ impl Controller {
                 false => Ok(()),
             };
         }
-        let count = |policy: &Policy| match policy.replicas {
-            Replicas::Count(count) => usize::from(count),
-            Replicas::Default | Replicas::All => 0,
-        };
-        let default = state.chosen().replicas;
-        let is_restricted = state.encrypted_volumes().next().is_some();
+        let is_restricted =
+            state.encrypted_volumes().next().is_some() && !state.keeps_plain_metadata();
+        let count = chosen_count(policy);
         let wanted = match (is_restricted, policy.is_encrypted()) {
-            (true, _) if count(policy) > default => count(policy),
-            (false, true) => {
-                let others = state.catalog.policies().map(|(_, it)| count(it));
-                others.fold(default.max(count(policy)), usize::max)
-            }
+            (true, _) if count > state.chosen().replicas => count,
+            (false, true) => metadata_replicas(state).max(count),
             _ => return Ok(()),
         };
         let domains = self.domains(state);
         let [all, encrypted] = [None, Some(ENCRYPTED)]
-            .map(|tag| Topology::new(state.enrolled_nodes(tag).map(|it| domains.of(it))));
-        let needed = wanted.min(state.enrolled_nodes(None).count().saturating_sub(1) | 1);
-        let is_enough = state.enrolled_nodes(Some(ENCRYPTED)).count() >= needed
-            && encrypted.machines >= needed.min(all.machines)
-            && (encrypted.separates(needed) || !all.separates(needed))
-            && (needed == 1 || !encrypted.is_narrower_than(&all));
-        is_enough
-            .then_some(())
-            .ok_or(PolicyError::NarrowMetadata { needed })
+            .map(|tag| Vec::from_iter(state.enrolled_nodes(tag).map(|it| domains.of(it))));
+        lacking_replicas(wanted, &encrypted, &all)
+            .map_or(Ok(()), |needed| Err(PolicyError::NarrowMetadata { needed }))
+    }
+}
+
+impl Survey<'_> {
+    /// The entry that restricts the metadata of an upgraded cluster, once that costs it nothing.
+    pub(super) fn end_of_plain_metadata(&self) -> Option<Entry> {
+        // The heartbeats tell which nodes share a machine.
+        if !self.state.keeps_plain_metadata() || !self.has_all_heartbeats() {
+            return None;
+        }
+        let all = self.domains_of(None, |it| it.is_enrolled);
+        let encrypted = self.domains_of(Some(ENCRYPTED), |it| it.is_usable && it.is_alive());
+        let is_over = self.state.encrypted_volumes().next().is_none()
+            || lacking_replicas(metadata_replicas(self.state), &encrypted, &all).is_none();
+        is_over.then(|| Entry::Set {
+            name: PLAIN_METADATA.into(),
+            value: String::new(),
+        })
+    }
+
+    /// The risk if the other encrypted nodes are too few for the metadata. The survey must treat `node` as draining.
+    pub(super) fn narrowed_by_drain(&self, node: NodeId) -> Option<RefusalReason> {
+        let tag = Some(self.state.metadata_tag()?);
+        let wanted = metadata_replicas(self.state);
+        let after = self.domains_of(tag, |it| it.is_usable);
+        let needed = lacking_replicas(wanted, &after, &self.domains_of(None, |it| it.is_usable))?;
+        // They may be too few already, which is no reason to keep a node that adds nothing.
+        let before = self.domains_of(tag, |it| it.is_usable || it.id == node);
+        lacking_replicas(wanted, &after, &before)?;
+        let volumes = volume_names(self.state, self.state.encrypted_volumes());
+        Some(volumes.map_or_else(
+            || RefusalReason::Other(format!("{}", PolicyError::NarrowMetadata { needed })),
+            |volumes| RefusalReason::BreaksPolicy { node, volumes },
+        ))
+    }
+
+    fn domains_of(
+        &self,
+        tag: Option<&str>,
+        counts: impl Fn(&NodeSurvey<'_>) -> bool,
+    ) -> Vec<Domain> {
+        let nodes = self.nodes.iter();
+        let counted = nodes.filter(|it| counts(it) && self.state.has_tag(it.id, tag));
+        counted.map(|it| it.domain).collect()
+    }
+}
+
+/// The replicas that the metadata would have on `all` nodes, unless `some` of them give it as many, on as many machines and in
+/// as many zones. Each node is given as its domain.
+fn lacking_replicas(wanted: usize, some: &[Domain], all: &[Domain]) -> Option<usize> {
+    let (needed, nodes) = (target_replica_count(wanted, all.len()), some.len());
+    let [some, all] = [some, all].map(|it| Topology::new(it.iter().copied()));
+    let is_enough = nodes >= needed
+        && some.machines >= needed.min(all.machines)
+        && (some.separates(needed) || !all.separates(needed))
+        && (needed == 1 || !some.is_narrower_than(&all));
+    (!is_enough).then_some(needed)
+}
+
+/// The most voters that the setting or a volume asks for, or that a metadata region has, as in a large cluster.
+fn metadata_replicas(state: &MasterState) -> usize {
+    let groups = state.groups.values();
+    let regions = groups.filter(|it| matches!(it.region, Some((Space::Meta, _))));
+    let voters = regions.map(|group| {
+        let replicas = group.replicas.values();
+        replicas.filter(|it| it.role == Role::Voter).count()
+    });
+    let demands = state.catalog.policies().map(|(_, it)| chosen_count(it));
+    voters
+        .chain(demands)
+        .fold(state.chosen().replicas, usize::max)
+}
+
+fn chosen_count(policy: &Policy) -> usize {
+    match policy.replicas {
+        Replicas::Count(count) => usize::from(count),
+        Replicas::Default | Replicas::All => 0,
     }
 }
 

@@ -252,9 +252,11 @@ impl Survey<'_> {
                 tally.unavailable += usize::from(!has_quorum);
                 tally.stalled += usize::from(has_quorum && is_stalled);
             }
+            // All volumes depend on the groups outside pools, whichever nodes may hold them.
+            let tier = info.goal.pool.map_or(0, |_| info.goal.tier);
             if indispensable(self.voter_domains(info).map(|it| it.machine)).is_some() {
                 tally.crowded += 1;
-            } else if self.tiers[info.goal.tier].topology.survives_any_zone(all) {
+            } else if self.tiers[tier].topology.survives_any_zone(all) {
                 tally.zone_bound += usize::from(self.indispensable_zone(info).is_some());
             }
             // A lack of tagged nodes has its own reason, and no repair to wait for.

@@ -14,6 +14,9 @@ use polyfs_schema::volume::Phase;
 
 use super::{Group, MasterState};
 
+/// A setting that only the master changes. While it exists, any node may hold the metadata, as below level 11.
+pub(crate) const PLAIN_METADATA: &str = "plain_metadata";
+
 /// Whether a group is the master's or a metadata region.
 pub(crate) const fn holds_metadata(group: &Group) -> bool {
     !matches!(group.region, Some((Space::Data, _)))
@@ -47,6 +50,18 @@ impl MasterState {
         holders.filter(|it| plain.contains(it)).collect()
     }
 
+    /// At the raise to level 11: leaves the metadata on plain nodes until the controller finds enough encrypted ones.
+    pub(super) fn keep_plain_metadata(&mut self) {
+        if self.encrypted_volumes().next().is_some() && !self.plain_metadata_nodes().is_empty() {
+            self.settings.insert(PLAIN_METADATA.into(), "on".into());
+        }
+    }
+
+    /// Whether that still lasts. It never begins again, so a node that joins or loses its tag exposes nothing more.
+    pub(crate) fn keeps_plain_metadata(&self) -> bool {
+        self.settings.contains_key(PLAIN_METADATA)
+    }
+
     /// The tag that a node needs for a new replica of the metadata.
     pub(crate) fn metadata_tag(&self) -> Option<&'static str> {
         // A purge drops the volume's policy before it deletes its files, so any purged pool may have been encrypted.
@@ -57,6 +72,7 @@ impl MasterState {
                 && self.plain_metadata_nodes().is_empty()
         };
         let is_restricted = self.level >= Level::ENCRYPTED_METADATA
+            && !self.keeps_plain_metadata()
             && (self.encrypted_volumes().next().is_some() || may_be_purging());
         is_restricted.then_some(ENCRYPTED)
     }
@@ -75,6 +91,7 @@ impl MasterState {
     /// Whether such a volume must not get its pool yet, because its files would reach those nodes.
     #[must_use]
     pub fn awaits_encrypted_metadata(&self, volume: VolumeId) -> bool {
-        self.is_new_beside_plain_nodes(volume) && !self.plain_metadata_nodes().is_empty()
+        self.is_new_beside_plain_nodes(volume)
+            && (self.keeps_plain_metadata() || !self.plain_metadata_nodes().is_empty())
     }
 }

@@ -32,6 +32,9 @@ impl MasterState {
         if from < Level::CLOSED_SNAPSHOT_DIRS && to >= Level::CLOSED_SNAPSHOT_DIRS {
             self.catalog.close_snapshot_dirs();
         }
+        if from < Level::ENCRYPTED_METADATA && to >= Level::ENCRYPTED_METADATA {
+            self.keep_plain_metadata();
+        }
         self.level = to;
         Reply::Done
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use polyfs_schema::clone::{CloneEntry, NewClone};
 use polyfs_schema::level::Level;
+use polyfs_schema::messages::HealthReason;
 use polyfs_schema::place::Salt;
 use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::pool::{Policy, PolicyError, Replicas};
@@ -15,7 +16,7 @@ use polyfs_schema::volume::{
 use super::super::health::Verdict;
 use super::super::*;
 use super::world::World;
-use super::{copy_only, join, stable};
+use super::{copy_only, join, metadata_voters, stable};
 use crate::entry::{Reply, Why};
 use crate::operator::Order;
 
@@ -34,6 +35,13 @@ fn cluster(nodes: u64, plain: u64) -> World {
     world.set("dead_after", "60s");
     (1..=nodes).for_each(|node| world.tag(node, if node > plain { ENCRYPTED } else { "ssd" }));
     world.run(200);
+    world
+}
+
+/// A letter for each node's machine and zone. The first `count` nodes are encrypted.
+fn located(machines: &str, zones: &str, count: u64) -> World {
+    let mut world = metadata_voters::cluster(1, machines, zones);
+    (1..=count).for_each(|node| world.tag(node, ENCRYPTED));
     world
 }
 
@@ -59,6 +67,19 @@ impl World {
             revision,
             change,
         })
+    }
+
+    fn raise(&mut self, to: Level) {
+        let nodes = self.state.nodes.iter();
+        let known_by = nodes.map(|(id, it)| (*id, it.boot)).collect();
+        assert_eq!(self.state.apply(Entry::Raise { to, known_by }), Reply::Done);
+    }
+
+    fn may_drain(&mut self, node: u64) -> bool {
+        self.health();
+        let (now, node) = (self.now().mono, NodeId(node));
+        let drain = Order::Drain { node, force: false };
+        (self.controller.check_command(now, &self.state, &drain)).is_ok()
     }
 
     /// Creates an encrypted volume as the master does: its pool waits for the metadata.
@@ -200,7 +221,7 @@ fn status_names_the_plain_nodes_of_an_existing_cluster_until_the_metadata_has_le
         (Level::ENCRYPTED_METADATA, Verdict::Degraded),
     ] {
         world.run(40);
-        world.state.level = level;
+        world.raise(level);
         let health = world.health();
         assert!(
             health.why.concat().contains("of vault can be on n1,"),
@@ -242,6 +263,71 @@ fn the_metadata_of_other_volumes_keeps_its_replicas() {
         refusal.released_text().contains("the policy of vault"),
         "{refusal:?}"
     );
+}
+
+/// Machines, zones, the encrypted nodes, and the replicas of the metadata, which those cannot give it.
+const NARROW: [(&str, &str, u64, usize); 5] = [
+    ("ab", "", 1, 2),
+    ("abc", "", 1, 3),
+    ("aaabc", "", 3, 3),
+    ("abcde", "xxxyz", 3, 3),
+    ("abcdefg", "", 3, 5),
+];
+
+#[test]
+fn neither_a_new_volume_nor_an_upgrade_narrows_the_metadata() {
+    for (machines, zones, count, needed) in NARROW {
+        let mut world = located(machines, zones, count);
+        let single = policy(Replicas::Count(1), Some(ENCRYPTED));
+        let refusal = Err(PolicyError::NarrowMetadata { needed });
+        assert_eq!(world.check(creation(single.clone())), refusal, "{machines}");
+
+        world.state.level = Level::COPY_ONLY_NODES;
+        let (_, pool) = world.create("vault", single);
+        world.raise(Level::ENCRYPTED_METADATA);
+        world.run(200);
+        assert_eq!(world.state.metadata_tag(), None, "{machines}");
+        assert_eq!(world.state.groups[&GroupId(1)].replicas.len(), needed);
+        assert!(world.health().why.concat().contains("of vault can be on"));
+        assert_eq!(world.check(creation(encrypted())), refusal, "{machines}");
+
+        let last = machines.len() as u64;
+        (1..=last).for_each(|node| world.tag(node, ENCRYPTED));
+        world.run(20);
+        assert_eq!(world.exposed(pool), [].into());
+        (count + 1..=last).for_each(|node| world.tag(node, "ssd"));
+        world.run(1);
+        assert_eq!(world.state.metadata_tag(), Some(ENCRYPTED), "it stays");
+    }
+}
+
+#[test]
+fn a_drain_keeps_the_machines_and_zones_of_the_metadata() {
+    for (machines, zones) in [("aabcd", ""), ("abcde", "xxyzw")] {
+        let mut world = located(machines, zones, 4);
+        let (vault, _) = world.create_vault();
+        let allowed = [true, true, false, false, true];
+        assert_eq!([1, 2, 3, 4, 5].map(|it| world.may_drain(it)), allowed);
+        world.change(vault, VolumeChange::Remove);
+        assert_eq!([1, 2, 3, 4, 5].map(|it| world.may_drain(it)), allowed);
+    }
+}
+
+#[test]
+fn status_judges_the_zones_of_the_metadata_by_all_nodes() {
+    let mut world = located("abcd", "xxxx", 4);
+    world.create_vault();
+    (5..=6).for_each(|node| join(&mut world, node));
+    world.run(200);
+    assert_eq!(world.health().verdict, Verdict::Degraded);
+    let overview = world.controller.overview(world.now().mono, &world.state);
+    let is_bound = |it: &HealthReason| matches!(it, HealthReason::VotersShareZone { .. });
+    assert!(
+        overview.reasons.iter().any(is_bound),
+        "{:?}",
+        overview.health
+    );
+    assert!(world.may_drain(4), "it adds no machine that is needed");
 }
 
 #[test]
