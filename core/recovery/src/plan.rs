@@ -21,6 +21,7 @@ use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Place, Places};
+use polyfs_schema::placement::ENCRYPTED;
 pub use polyfs_schema::recovery::{GroupPlan, Plan, Seat};
 use polyfs_schema::request::{ChunkName, Space};
 use thiserror::Error;
@@ -140,14 +141,14 @@ pub fn propose_spilling(
         .first()
         .and_then(|it| MasterState::from_pieces(it.on.master.clone()));
     let old = old.unwrap_or_else(|| master::blank(survivors[0], root));
-    let mut cluster = master::next_cluster(&old, &opened)?;
+    let cluster = master::next_cluster(&old, &opened)?;
     if let Some(pair) = survivors.windows(2).find(|two| two[0].node == two[1].node) {
         return Err(PlanError::Duplicate(pair[0].node));
     }
     let mut planner = Planner {
         state: master::restart(&old, cluster, &opened, root)?,
         old: &old,
-        home: survivors[0].node,
+        home: home(&old, &survivors),
         is_mixed: survivors.iter().any(|it| it.cluster != old.header.cluster),
         rebuilt: Vec::new(),
         positions: SortedMap::new(),
@@ -160,13 +161,7 @@ pub fn propose_spilling(
         return Err(PlanError::NothingLost);
     }
     let is_stale = planner.lost.iter().any(|it| it.space.is_none());
-    if is_stale && !planner.state.tokens.is_empty() {
-        // Any of them may have been revoked in the lost part of the master's log.
-        planner.state.tokens.clear();
-        // An older release would keep them. Survivors that run it must not take the two plans for one.
-        cluster = successor(cluster, digest(b"tokens"));
-        planner.state.header.cluster = cluster;
-    }
+    let cluster = planner.close(is_stale, survivors[0].node);
     let volumes = volumes::reconcile(&mut planner.state, &regions.volumes, is_stale);
     let mut context = RepairContext::new(planner.state.level);
     context.eras = regions.eras.newest(&planner.state.snapshots);
@@ -373,6 +368,12 @@ fn candidates<'a>(survivors: &'a [Survivor<'a>]) -> Vec<Candidate<'a>> {
     all
 }
 
+fn home(old: &MasterState, survivors: &[&Inventory]) -> NodeId {
+    let mut nodes = survivors.iter().map(|it| it.node);
+    let encrypted = nodes.find(|it| old.has_tag(*it, Some(ENCRYPTED)));
+    encrypted.unwrap_or(survivors[0].node)
+}
+
 fn fenced_nodes(
     survivors: &[&Inventory],
     old: &MasterState,
@@ -388,7 +389,7 @@ fn fenced_nodes(
 struct Planner<'a> {
     old: &'a MasterState,
     state: MasterState,
-    /// The node for groups without a surviving replica.
+    /// The node for groups without a surviving replica. It is encrypted if possible: they may get an encrypted volume's files.
     home: NodeId,
     /// The survivors have different cluster IDs, so they cannot form a quorum.
     is_mixed: bool,
@@ -399,6 +400,21 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Drops the tokens of a stale master, and returns the cluster ID. An older release keeps them, and takes the `first`
+    /// survivor for the home. Survivors that run it must not take the two plans for one.
+    fn close(&mut self, is_stale: bool, first: NodeId) -> ClusterId {
+        let cluster = &mut self.state.header.cluster;
+        if is_stale && !self.state.tokens.is_empty() {
+            // Any of them may have been revoked in the lost part of the master's log.
+            self.state.tokens.clear();
+            *cluster = successor(*cluster, digest(b"tokens"));
+        }
+        if self.home != first && self.lost.iter().any(|it| it.source.is_none()) {
+            *cluster = successor(*cluster, digest(b"home"));
+        }
+        *cluster
+    }
+
     /// `None` for a group that is kept.
     fn plan_of(&mut self, group: GroupId) -> Option<&mut GroupPlan> {
         let index = *self.positions.get(&group)?;

@@ -355,6 +355,29 @@ fn tokens_survive_only_with_a_quorum_of_the_master_group() {
 }
 
 #[test]
+fn a_region_without_a_survivor_restarts_on_an_encrypted_node() {
+    use polyfs_schema::master_state::Piece;
+    use polyfs_schema::placement::ENCRYPTED;
+    for (tag, home) in [("ssd", 1), (ENCRYPTED, 2)] {
+        let mut all = [1, 2].map(|node| survivor(node, 1, PLACES, (1, 1)));
+        let tags = Piece::Tags(NodeId(2), [tag.into()].into());
+        all[0].master = master::blank(&all[0], ROOT)
+            .pieces()
+            .chain([tags])
+            .collect();
+        let mut master = survivor(1, 1, PLACES, (1, 1)).replicas.remove(0);
+        (master.0.group, master.0.region) = (GroupId::MASTER, None);
+        all[0].replicas.push(master);
+        let (plan, _) = plan(&all, ROOT).unwrap();
+        let empty = plan.rebuilt.iter().filter(|it| it.source.is_none());
+        assert_eq!(
+            Vec::from_iter(empty.map(|it| it.voter.node)),
+            [NodeId(home)]
+        );
+    }
+}
+
+#[test]
 fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
     let (mut node, _) = survivor_with_clone();
     let mut data = survivor(1, 1, PLACES, (1, 1)).replicas.remove(0);
