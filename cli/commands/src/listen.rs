@@ -8,19 +8,25 @@ use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::SocketNet;
 use polyfs_schema::security::TlsMode;
 
+use crate::data_dir::data_dir;
+
 /// A command that accepts connections.
-#[derive(Default)]
 pub(crate) struct Server {
     /// An address at which it serves other machines, whose secret it must share. `up` has none: it is the first machine.
     pub(crate) shared_address: Option<String>,
-    /// The data directories of a node.
+    /// The data directories of a node, or of an `up` that other machines may have joined. Their secret must not be replaced.
     pub(crate) directories: Vec<PathBuf>,
 }
 
 impl Server {
     pub(crate) fn of(command: &Command) -> Option<Self> {
         match command {
-            Command::Up(_) => Some(Self::default()),
+            Command::Up(up) => Some(Self {
+                shared_address: None,
+                directories: Vec::from_iter(
+                    up.listen.and_then(|_| data_dir(up.data.as_deref()).ok()),
+                ),
+            }),
             Command::Node(Node::Run(node)) => Some(Self {
                 shared_address: shared_address(node),
                 directories: node.directories(),
@@ -97,6 +103,21 @@ mod tests {
             let parsed = polyfs_command_line::parse(words.map(Into::into).collect()).unwrap();
             let server = Server::of(&parsed.command).unwrap();
             assert_eq!(server.shared_address.as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn up_keeps_the_secret_of_its_data_only_if_others_may_have_joined() {
+        for (line, expected) in [
+            ("polyfs up m --data d", None),
+            ("polyfs up m --data d --listen 10.0.0.1", Some("d")),
+        ] {
+            let parsed = polyfs_command_line::parse(line.split(' ').map(Into::into).collect());
+            let server = Server::of(&parsed.unwrap().command).unwrap();
+            assert_eq!(
+                server.directories,
+                Vec::from_iter(expected.map(PathBuf::from))
+            );
         }
     }
 }
