@@ -26,8 +26,8 @@ services:
 volumes:
   uploads:
     driver: polyfs
-    # 101 is the image's nginx user. `snapshot-dir: root` keeps it out of .snapshots, which its path rules do not cover.
-    driver_opts: {size: 10GB, uid: "101", gid: "101", snapshot-dir: root}
+    # 101 is the image's nginx user.
+    driver_opts: {size: 10GB, uid: "101", gid: "101"}
 
 configs:
   site: {file: ./uploads.conf}
