@@ -6,8 +6,10 @@
 
 use core::time::Duration;
 
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
@@ -22,6 +24,8 @@ use super::record;
 const EVENTS_MAX: usize = 1024;
 /// For this long after a session's end, its files' locks are not delegated: the log would miss those that the holder takes.
 const DELEGATION_DELAY: Duration = Duration::from_secs(600);
+/// From this level, the end of a session stays in the log when the file's content changes.
+const KEEPS_ENDS: Level = Level::TASK_CLAIMS;
 
 /// The events of one file, from the first session that may still reclaim.
 pub(super) struct Log {
@@ -32,14 +36,16 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Reads the log, without the sessions that ended before the file's content last changed.
+    /// Reads the log. Below [`KEEPS_ENDS`], it omits the sessions that ended before the file's content last changed.
     pub(super) fn read(state: &dyn KvRead, ino: Ino, inode: &Inode) -> Result<Self, KvError> {
         let key = key::of_inode(Kind::Courtesy, ino);
         let stored: CourtesyLog = record::read(state, "courtesy log", &key)?.unwrap_or_default();
         // Revoking an unused reservation raises the number to 1, and changes no content.
         let content = inode.content.max(1);
         let mut events = stored.clone();
-        events.retain(|it| !matches!(it, Event::Ended { content: then, .. } if *then != content));
+        if !events.is_empty() && record::level(state)? < KEEPS_ENDS {
+            events.retain(|it| !is_outdated(it, content));
+        }
         Ok(Self {
             ino,
             content,
@@ -87,23 +93,43 @@ impl Log {
     }
 
     pub(super) fn allows_delegation(&self, now: Timestamp) -> bool {
-        !self.events.iter().any(|it| {
+        let mut current = self
+            .events
+            .iter()
+            .filter(|it| !is_outdated(it, self.content));
+        !current.any(|it| {
             matches!(it, Event::Ended { at, .. } if now < *at + DELEGATION_DELAY && !at.is_far_after(now))
         })
     }
 
-    /// Removes the end of the latest of the `previous` sessions. Returns whether there was one, and no lock since then has
-    /// conflicted with `locks`.
-    pub(super) fn redeem(&mut self, previous: &[SessionId], locks: &[LockRange]) -> bool {
+    /// Removes the end of the latest of the `previous` sessions. Fails with `Stale` if there is none, or a lock since then has
+    /// conflicted with `locks`. Otherwise it fails with `Busy` if the content has changed, which fences no program (P22).
+    pub(super) fn redeem(
+        &mut self,
+        previous: &[SessionId],
+        locks: &[LockRange],
+    ) -> Result<(), FsError> {
         let is_own =
             |it: &Event| matches!(it, Event::Ended { session, .. } if previous.contains(session));
-        let Some(end) = self.events.iter().rposition(is_own) else {
-            return false;
-        };
-        self.events.remove(end);
+        let end = self.events.iter().rposition(is_own).ok_or(FsError::Stale)?;
         let mut since = self.events[end..].iter().filter_map(locked);
-        !since.any(|other| locks.iter().any(|lock| lock.conflicts_with(other)))
+        let is_taken = since.any(|other| locks.iter().any(|lock| lock.conflicts_with(other)));
+        if !is_taken && is_outdated(&self.events[end], self.content) {
+            // The end stays, because the mount asks again if its new session ends too.
+            return Err(FsError::Busy);
+        }
+        self.events.remove(end);
+        if is_taken {
+            Err(FsError::Stale)
+        } else {
+            Ok(())
+        }
     }
+}
+
+/// Whether it is the end of a session, and the file's content has changed since.
+const fn is_outdated(event: &Event, content: u64) -> bool {
+    matches!(event, Event::Ended { content: then, .. } if *then != content)
 }
 
 const fn locked(event: &Event) -> Option<LockRange> {

@@ -159,8 +159,12 @@ pub(super) fn reclaim(
     }
     let mut log = Log::read(state, ino, &inode)?;
     let ranges = Vec::from_iter(locks.iter().map(|it| it.range));
-    if locks.len() > LOCKS_MAX || !log.redeem(previous, &ranges) {
-        return log.write(state).and(Ok(Err(FsError::Stale)));
+    let redeemed = match locks.len() {
+        ..=LOCKS_MAX => log.redeem(previous, &ranges),
+        _ => Err(FsError::Stale),
+    };
+    if let Err(error) = redeemed {
+        return log.write(state).and(Ok(Err(error)));
     }
     let mut reply = MetaReply::Done;
     for (index, lock) in locks.iter().enumerate() {

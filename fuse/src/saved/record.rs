@@ -60,6 +60,9 @@ pub struct Record {
     /// Open directories that use the kernel's cached listing, by the cluster's inode numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) listings: Vec<(Ino, Handle)>,
+    /// The worker has kept the journal's facts about programs up to date. Release 0.4.0 leaves them as it found them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keeps_facts: bool,
     /// The losses that `polyfs sync` has reported.
     pub(crate) reported_losses: u64,
     /// Names the token that owns the session, if one does. The caller sets and checks it.

@@ -61,6 +61,7 @@ impl AdapterState {
             listings: self.cx.dirs.listings.table.lock().export(),
             directories: self.cx.dentries.export(),
             held_directories: self.cx.events.export(),
+            keeps_facts: true,
             reported_losses: self.cx.mount_sync.reported.load(Ordering::Relaxed),
         }
     }

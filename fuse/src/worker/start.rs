@@ -17,6 +17,7 @@ use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
 use polyfs_client::DEFERRED_QUEUE;
 use polyfs_client::kernel_cache::names;
+use polyfs_client::programs::Fact;
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{Event, OpenMode};
 use polyfs_schema::place::Ino;
@@ -47,6 +48,7 @@ pub struct Worker {
     cx: Arc<Context>,
     generation: u32,
     follows_crash: bool,
+    has_stale_facts: bool,
 }
 
 impl Worker {
@@ -126,7 +128,9 @@ impl Worker {
         queue: OwnedFd,
     ) -> io::Result<Self> {
         let cx = Context::start(client, connection.info.root)?;
-        Self::attach(cx, connection, queue, generation, Some(record))
+        let mut worker = Self::attach(cx, connection, queue, generation, Some(record))?;
+        worker.has_stale_facts = !record.keeps_facts;
+        Ok(worker)
     }
 
     /// Starts reading requests. The previous worker must be dead.
@@ -140,6 +144,10 @@ impl Worker {
 
     fn start_reading(mut self) -> io::Result<(Mounted, Handover, Connection)> {
         let files = Arc::new(OpenFiles::load(&self.connection.journal, self.generation)?);
+        if self.has_stale_facts {
+            // The client then drops all others but the fences.
+            files.with_journal(|it| it.set_fact(Fact::Contact, None));
+        }
         self.cx.requests.track(Arc::clone(&files));
         let (journal, events) = (Arc::clone(&files), Arc::downgrade(&self.cx.events));
         if let Some(crashed) = files.with_journal(|it| it.session()) {
@@ -278,6 +286,7 @@ impl Worker {
             cx,
             generation,
             follows_crash: false,
+            has_stale_facts: false,
         })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::KvRead as _;
-use polyfs_schema::level::Level;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::limits::{LOCK_CALLS_ASKED, SLOTS_PER_SESSION};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{MetaOp, RequestBody};
@@ -97,8 +97,12 @@ struct Checker {
 
 impl Checker {
     fn new(seed: u64) -> Self {
+        let level = [Level::COURTESY, Levels::BUILD.newest][usize::from(seed % 2 == 1)];
         let mut checker = Self {
-            cluster: start(MOUNTS),
+            cluster: Cluster::new(Config {
+                mounts: MOUNTS,
+                ..Config::two_mounts(level)
+            }),
             rng: Rng::new(seed),
             users: BTreeMap::new(),
             splits: BTreeSet::new(),

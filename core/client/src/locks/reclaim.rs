@@ -40,10 +40,10 @@ pub(crate) struct Reclaim {
     previous: Vec<SessionId>,
     is_started: bool,
     pending: SortedMap<Ino, File>,
-    /// The files whose locks another mount has taken.
+    /// The files whose locks cannot be regained.
     lost: SortedSet<Ino>,
-    /// Those among them that are gone, so that only their deletion is certain.
-    deleted: SortedSet<Ino>,
+    /// Those among them that another mount has locked, as far as their region can tell.
+    taken: SortedSet<Ino>,
 }
 
 impl Reclaim {
@@ -58,7 +58,7 @@ impl Reclaim {
         let mut reclaim = Self {
             previous: earlier.previous,
             lost: earlier.lost,
-            deleted: earlier.deleted,
+            taken: earlier.taken,
             ..Self::default()
         };
         if reclaim.previous.len() == PREVIOUS_MAX {
@@ -112,9 +112,9 @@ impl Reclaim {
         self.lost.contains(&ino) && !planted!("reclaim_conflict_ignored")
     }
 
-    /// Whether another mount has locked or changed the file, rather than only deleted it.
+    /// Whether another mount has locked the file, rather than only changed or deleted it. Below level 11, a change counts too.
     pub(crate) fn is_taken(&self, ino: Ino) -> bool {
-        self.is_checked() && self.is_lost(ino) && !self.deleted.contains(&ino)
+        self.is_lost(ino) && self.taken.contains(&ino)
     }
 
     /// The file's next request, unless one is in flight.
@@ -170,8 +170,11 @@ impl Reclaim {
             if !matches!(answer, Answer::Meta(Ok(_))) {
                 self.lost.insert(ino);
             }
-            if *answer == Answer::Meta(Err(FsError::NotFound)) {
-                self.deleted.insert(ino);
+            if !matches!(
+                answer,
+                Answer::Meta(Ok(_) | Err(FsError::NotFound | FsError::Busy))
+            ) {
+                self.taken.insert(ino);
             }
         } else if self.lost.contains(&ino) {
             file.granted -= 1;

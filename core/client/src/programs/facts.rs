@@ -14,7 +14,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// The key of a stored number. Times are nanoseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fact {
-    /// When the mount last knew that no program had been replaced.
+    /// When the mount last knew that no program had been replaced. Without it, only [`Self::Fenced`] is valid.
     Contact,
     /// The mount does not know which of the changes up to this time were its own.
     Horizon,

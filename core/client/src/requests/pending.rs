@@ -9,6 +9,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
+use polyfs_schema::lease::LeaseKind;
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
@@ -161,11 +162,12 @@ impl PendingRequest {
             && !planted!("request_overtakes_reclaim")
     }
 
-    /// After an absence, requests wait for the check: any of them may be a replaced program's (P22).
+    /// After an absence, changes wait for the check: any of them may be a replaced program's (P22). Reads go on, since an
+    /// unavailable region prolongs the check.
     pub(super) const fn awaits_check(&self, env: &Env) -> bool {
         env.awaits_takeover_check
             && !matches!(self.owner, Owner::Reclaim(_) | Owner::Check(_))
-            && !matches!(self.body, RequestBody::LeaseDone(_))
+            && may_lead_to_change(&self.body)
     }
 
     /// Whether it is a listing or prefetch that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
@@ -229,6 +231,24 @@ pub(super) struct RetryState {
     pub(super) holder_marker: Bytes,
     /// When that changed, or flow control admitted the request after a completed one.
     pub(super) progress: Instant,
+}
+
+/// Whether it is an operation, or asks for the lease that writes need.
+const fn may_lead_to_change(body: &RequestBody) -> bool {
+    match body.plain() {
+        RequestBody::MetaQuery(
+            MetaQuery::Open { lease, .. }
+            | MetaQuery::Lookup {
+                lease: Some(lease), ..
+            },
+        ) => matches!(lease, LeaseKind::Exclusive),
+        RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) | RequestBody::LeaseDone(_) => false,
+        RequestBody::MetaOp(_)
+        | RequestBody::DataOp(_)
+        | RequestBody::Txn(_)
+        | RequestBody::InEra(..)
+        | RequestBody::AtSnapshot(..) => true,
+    }
 }
 
 /// Whether the response may carry a lease or views, which registers the session with the region.

@@ -16,7 +16,7 @@ use crate::programs::{Fact, FenceCause, Host, ProgramId};
 
 /// Starts to use `host`, with the facts that it has stored. No call may precede this.
 pub(crate) fn restore(parts: &mut Parts, host: Arc<dyn Host>, facts: Vec<(Fact, u64)>) {
-    let facts = SortedMap::from_iter(facts);
+    let mut facts = SortedMap::from_iter(facts);
     let (programs, now) = (&mut parts.programs, parts.env.now);
     programs.machine.0 = Some(host);
     // The master names replaced containers as soon as the session opens.
@@ -26,9 +26,15 @@ pub(crate) fn restore(parts: &mut Parts, host: Arc<dyn Host>, facts: Vec<(Fact, 
             programs.machine.report(id, &FenceCause::Replaced);
         }
     }
-    let Some(contact) = facts.get(&Fact::Contact).copied().map(time_of) else {
-        return tracking::enable(parts);
-    };
+    let contact = facts.get(&Fact::Contact).copied().map(time_of);
+    if contact.is_none() {
+        // Nobody has kept the facts up to date, and only a fence stays true.
+        for (fact, _) in facts.remove_if(.., |it, _| !matches!(it, Fact::Fenced(_))) {
+            programs.machine.forget(fact);
+        }
+        tracking::enable(parts);
+    }
+    let (programs, contact) = (&mut parts.programs, contact.unwrap_or(now.wall));
     let left = nanos_of(contact + SESSION_TERM).saturating_sub(nanos_of(now.wall));
     programs.is_enabled = true;
     programs.present_until = now.mono + SESSION_TERM.min(core::time::Duration::from_nanos(left));

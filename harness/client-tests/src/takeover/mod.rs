@@ -1,8 +1,11 @@
 //! A program that returns after its mount's absence never changes its successor's files, and nobody else is fenced (P22).
 
 mod checker;
+mod locked_files;
+mod outages;
 mod replaced;
 mod sharing;
+mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
