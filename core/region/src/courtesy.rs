@@ -24,8 +24,6 @@ use super::record;
 const EVENTS_MAX: usize = 1024;
 /// For this long after a session's end, its files' locks are not delegated: the log would miss those that the holder takes.
 const DELEGATION_DELAY: Duration = Duration::from_secs(600);
-/// From this level, the end of a session stays in the log when the file's content changes.
-const KEEPS_ENDS: Level = Level::TASK_CLAIMS;
 
 /// The events of one file, from the first session that may still reclaim.
 pub(super) struct Log {
@@ -36,14 +34,14 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Reads the log. Below [`KEEPS_ENDS`], it omits the sessions that ended before the file's content last changed.
+    /// Reads the log. Below [`Level::LASTING_SESSION_ENDS`], it omits the sessions that ended before the file's content last changed.
     pub(super) fn read(state: &dyn KvRead, ino: Ino, inode: &Inode) -> Result<Self, KvError> {
         let key = key::of_inode(Kind::Courtesy, ino);
         let stored: CourtesyLog = record::read(state, "courtesy log", &key)?.unwrap_or_default();
         // Revoking an unused reservation raises the number to 1, and changes no content.
         let content = inode.content.max(1);
         let mut events = stored.clone();
-        if !events.is_empty() && record::level(state)? < KEEPS_ENDS {
+        if !events.is_empty() && record::level(state)? < Level::LASTING_SESSION_ENDS {
             events.retain(|it| !is_outdated(it, content));
         }
         Ok(Self {

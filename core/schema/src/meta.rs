@@ -236,6 +236,7 @@ pub enum MetaOp {
     EndSessions(super::session_ends::SessionSet),
     /// Takes again all the locks that the sender held on a file under one of its `previous` sessions, or none (P21). It
     /// fails with `WouldBlock` until the region has recorded that session's end, and with `Stale` if the locks are lost.
+    /// From level 11, it fails with `Busy` if they are lost only because the content has changed.
     /// `delegate` is as in [`Self::SetLock`]. Level 10.
     ReclaimLocks {
         ino: Ino,
