@@ -330,9 +330,12 @@ impl<R: Runtime> Router<R> {
     ) -> Option<(Answer, Bytes, Places)> {
         for _ in 0..TRIES {
             let line = self.line(space, place).await?;
-            let target = line
-                .leader
-                .or_else(|| line.replicas.first().map(|held| held.node))?;
+            let first = line.replicas.first().map(|held| held.node);
+            let Some(target) = line.leader.or(first) else {
+                // The region is lost. Only a new map shows when its pool is dropped.
+                self.refresh();
+                return None;
+            };
             let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
             let (answer, payload) =

@@ -121,7 +121,7 @@ impl<R: Runtime> Reader<R> {
         let line = self.line(space, place).map(|at| &self.lines[at]);
         match place.pool() {
             Some(pool)
-                if self.skipped.is_some() && line.is_some_and(|it| it.replicas.len() == 1) =>
+                if self.skipped.is_some() && line.is_some_and(|it| it.replicas.len() <= 1) =>
             {
                 placement::outage(&self.access, pool).await.is_some()
             }
