@@ -95,7 +95,22 @@ fn differences(mut current: Command) -> Vec<String> {
 #[test]
 fn the_binary_accepts_every_released_command_and_flag_with_the_same_defaults() {
     let found = differences(polyfs_command_line::Invocation::command());
-    assert!(found.is_empty(), "{found:#?}");
+    // The changelog gives the upgrade steps of these.
+    let changed = [
+        "up --timeout",
+        "node --timeout",
+        "waypoint --state",
+        "mount --timeout",
+    ];
+    assert_eq!(found.len(), changed.len(), "{found:#?}");
+    for (found, flag) in found.iter().zip(changed) {
+        let is_expected = found.contains(r#"became default ["never"], variable None,"#)
+            || found.contains(r#"became default [], variable Some("POLYFS_WAYPOINT_STATE"),"#);
+        assert!(
+            is_expected && found.starts_with(&format!("polyfs {flag} ")),
+            "{found}"
+        );
+    }
 }
 
 #[test]

@@ -140,3 +140,19 @@ fn a_token_cannot_use_the_privileges_that_another_mount_has_stored() {
         cluster.call(calls::unlink(dir, "c")).unwrap();
     }
 }
+
+#[test]
+fn set_id_bits_outlast_the_writes_before_them() {
+    for (mut cluster, dir) in volumes() {
+        for round in 0..20 {
+            let file = calls::created(cluster.call(calls::create(dir, &format!("f{round}"))));
+            let data = Bytes::from_static(b"program");
+            cluster.call(calls::write(file, Some(0), data)).unwrap();
+            cluster.call(chmod(file.0, 0o4755)).unwrap();
+            cluster.call(calls::fsync(file.0, Some(file.1))).unwrap();
+            cluster.call(calls::release(file)).unwrap();
+            let attr = stat(&mut cluster, file.0);
+            assert_eq!((attr.size, attr.mode), (7, 0o4755));
+        }
+    }
+}

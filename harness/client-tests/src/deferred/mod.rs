@@ -205,7 +205,7 @@ fn untar_costs_at_most_one_entry_per_file_and_never_waits() {
                 ..SetAttr::default()
             },
             SetAttr {
-                mode: Some(0o4755),
+                mode: Some(0o755),
                 ..SetAttr::default()
             },
         ] {

@@ -281,9 +281,11 @@ fn closed_files_survive_a_crash_of_the_worker() {
     ];
     check_reaching(FEATURES, 3, &["deferred changes rescued"], |workload| {
         Box::pin(async move {
-            for _ in 0..3 {
+            workload.create_volume("data", true, false).await;
+            for _ in 0..6 {
                 interrupt(workload, Kind::WorkerCrash, 0).await;
             }
+            workload.unmount_all().await;
         })
     });
 }

@@ -19,6 +19,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Renewed};
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Outcome, Reply};
+use polyfs_schema::volume::Setting;
 use rand::{Rng as _, RngExt as _};
 
 use super::dentries::Dentries;
@@ -460,6 +461,11 @@ impl World {
         }
     }
 
+    /// Whether a mount's close does not wait, as on an exclusive volume. Only then can a create join its write-back.
+    pub(super) const fn closes_early(&self, client: ClientId) -> bool {
+        self.unpacks && !client.0.is_multiple_of(3)
+    }
+
     fn mounted(&mut self, client: ClientId, root: Ino, delay: Duration) {
         let workload = Workload::new(root, self.config.file_bytes_max).of(self.config.mix);
         let workload = workload
@@ -471,7 +477,12 @@ impl World {
         if let Some(again) = self.course.again() {
             again.mounted(client, root);
         }
+        let closes_early = self.closes_early(client);
         let mount = self.clients.get_mut(&client).expect("a known client");
+        if closes_early {
+            let settings = mount.client.volume_settings();
+            (mount.client).set_volume_settings(settings.with(Setting::Exclusive, true));
+        }
         mount.workload = Some(workload);
         for thread in 0..self.config.threads {
             self.schedule

@@ -227,7 +227,9 @@ impl World {
 
     /// Whether the mount's closes were durable. That of a handle which a loss has revoked promises nothing.
     pub(super) fn close_syncs(&self, client: ClientId) -> bool {
-        self.deferral.is_none() && self.clients.get(&client).is_some_and(|it| !it.lost)
+        self.deferral.is_none()
+            && !self.closes_early(client)
+            && self.clients.get(&client).is_some_and(|it| !it.lost)
     }
 
     /// A crash excuses a lost tail only if the mount had changes queued.
