@@ -66,7 +66,7 @@ impl fmt::Display for SecurityWarning {
         match self {
             Self::NoSecret => f.write_str("see `polyfs secure --help` to add a secret"),
             Self::PlaintextPeers(_) => f.write_str(
-                "restart them with --secret-file --allow-plaintext, then run `polyfs secure`",
+                "restart or reload them with the secret in its default place, or with --secret-file --allow-plaintext, then run `polyfs secure`",
             ),
             Self::PlaintextAllowed => f.write_str("run `polyfs secure`"),
             Self::SecretRotation(nodes) => write!(f, "fingerprints: {nodes}"),
@@ -274,7 +274,7 @@ async fn secure(options: &Secure) -> anyhow::Result<()> {
         nodes.len(),
         unconfirmed.join(", ")
     );
-    let done = "the cluster now refuses plaintext; remove --allow-plaintext from all command lines";
+    let done = "the cluster now refuses plaintext; remove --allow-plaintext from any command line that has it";
     operator::print(&options.common, &json!({ "done": true }), done)
 }
 
