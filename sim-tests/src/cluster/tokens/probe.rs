@@ -170,7 +170,10 @@ impl Probe {
 
     /// The first response that does not ask for a retry.
     pub(super) async fn send(&mut self, (place, body): &Routed) -> Answer {
-        let is_data = matches!(body, RequestBody::DataOp(_) | RequestBody::DataQuery(_));
+        let is_data = matches!(
+            body.plain(),
+            RequestBody::DataOp(_) | RequestBody::DataQuery(_)
+        );
         let space = if is_data { Space::Data } else { Space::Meta };
         let (session, renewal) = (self.session, Renewal(0));
         self.sequence += 1;
