@@ -149,6 +149,9 @@ async fn stop_during_catch_up(workload: &mut Workload, waits: bool) {
     if waits {
         stop_when_allowed(&cluster, &hosts[1], true).await;
     } else {
+        // Both the fsync and the close must time out before the node has caught up.
+        let timeout = Duration::from_secs(15);
+        scratch.mount.set_timeout(Some(timeout)).await;
         cluster.sleep_ms(3_000).await;
         cluster.may_lose_writes.set(true);
         stop(&cluster, &hosts[1]);

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::security::Principal;
 
 use super::cluster::Cluster;
@@ -21,8 +20,6 @@ impl Scratch {
         let id = cluster.admin.create_volume(NAME, false, false).await.id;
         let mount = Mount::open(cluster, Principal::Cluster, NAME, Mode::Write).await;
         let mount = mount.expect("a new volume can be mounted");
-        // The checks of availability need calls that can fail.
-        mount.set_timeout(Some(CALL_DEADLINE)).await;
         Self { id, mount }
     }
 
