@@ -66,6 +66,12 @@ impl EntryPath {
         &self.0
     }
 
+    /// The ancestor that consists of the first `bytes`, which end with a name.
+    pub(crate) fn prefix(&self, bytes: usize) -> Self {
+        assert!(self.0.get(bytes).is_none_or(|next| *next == b'/'));
+        Self(self.0[..bytes].to_vec())
+    }
+
     /// The names, outermost first.
     pub(crate) fn names(&self) -> Vec<&[u8]> {
         let names = self.0.split(|byte| *byte == b'/');

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::limits::SYMLINK_BYTES_MAX;
 
 use crate::error::invalid;
@@ -63,6 +63,8 @@ pub(crate) struct Extractor<F: Filesystem> {
     /// The directories of the last path, outermost first. No directory is ever removed, so they stay valid.
     open: Vec<(Vec<u8>, F::Dir)>,
     directories: SortedMap<EntryPath, Metadata>,
+    /// The directories that a path has led through, but for which the stream has had no entry.
+    unlisted: SortedSet<EntryPath>,
     marker: Option<Marker>,
 }
 
@@ -73,6 +75,7 @@ impl<F: Filesystem> Extractor<F> {
             pool: Pool::new(F::THREADS)?,
             open: Vec::new(),
             directories: SortedMap::new(),
+            unlisted: SortedSet::new(),
             marker: None,
         })
     }
@@ -108,6 +111,10 @@ impl<F: Filesystem> Extractor<F> {
                 let opened = open_or_make(&*self.filesystem, &dir, name, is_entry);
                 self.open
                     .push((name.to_vec(), opened.map_err(Error::writing(path))?));
+                let entered = path.prefix(end);
+                if !is_entry && !self.directories.contains_key(&entered) {
+                    self.unlisted.insert(entered);
+                }
             }
             dir = self.open[level].1.clone();
         }
@@ -265,6 +272,15 @@ impl<F: Filesystem> Sink for Extractor<F> {
         if F::AWAITS_REPAIR && has_damage && self.marker.take().is_some() {
             // Only a root that has stayed private is safe to continue in.
             self.directories.remove(&EntryPath::default());
+        }
+        // The lost entry of a directory may have kept other users out.
+        while has_damage && let Some(path) = self.unlisted.pop_first() {
+            self.directories.entry(path).or_insert_with(|| Metadata {
+                mode: 0o700,
+                uid: u32::MAX,
+                gid: u32::MAX,
+                ..Metadata::default()
+            });
         }
         // A path sorts after its parent, which therefore still allows access when the path is opened.
         while let Some((path, metadata)) = self.directories.pop_last() {

@@ -79,6 +79,27 @@ fn a_damaged_file_loses_its_name_in_a_directory_and_in_an_archive() {
 }
 
 #[test]
+fn a_directory_whose_entry_is_lost_keeps_other_users_out() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let (scratch, problems) = (tempfile::tempdir().unwrap(), Problems::new(|_| {}));
+    let mut sink = directory::writer(scratch.path()).unwrap();
+    sink.tolerate(&problems);
+    let mut listed = entry("listed", Kind::Directory);
+    listed.0.metadata.mode = 0o751;
+    problems.add_damage(&path(""), Loss::Names, "a gap".into());
+    for (entry, data) in [listed, file("listed/lost/too/file", b"x")] {
+        sink.add(&entry, &mut &data[..]).unwrap();
+    }
+    sink.finish().unwrap();
+    let modes = ["listed", "listed/lost", "listed/lost/too"].map(|name| {
+        let metadata = fs::metadata(scratch.path().join(name)).unwrap();
+        metadata.permissions().mode() & 0o777
+    });
+    assert_eq!(modes, [0o751, 0o700, 0o700]);
+}
+
+#[test]
 fn a_refusal_costs_only_what_it_touches_and_ends_the_checkpoints() {
     let (scratch, problems) = (tempfile::tempdir().unwrap(), Problems::new(|_| {}));
     let (mut foreign, mut huge, long) =
