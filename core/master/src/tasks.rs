@@ -66,16 +66,7 @@ pub fn decide(
                 false => Decision::Propose(TaskEntry::Services(swarm.clone(), services.clone())),
             }
         }
-        TaskRequest::List(name) => {
-            let claims = state.volumes.get(name).into_iter();
-            let running = claims.flat_map(|it| table.on(it.id)).filter(|it| {
-                it.2.replaced_in.is_none()
-                    && sessions.presence(now, it.1, Duration::ZERO) != Presence::Absent
-            });
-            Decision::Respond(TaskReply::Tasks(
-                running.map(|it| it.2.task.clone()).collect(),
-            ))
-        }
+        TaskRequest::List(name) => Decision::Respond(list(state, sessions, now, name)),
     };
     match decision {
         Decision::Propose(entry) if !fits(table, &entry) => Decision::Respond(TaskReply::TooLarge),
@@ -85,6 +76,22 @@ pub fn decide(
 
 fn wait(holder: Option<&Task>) -> Decision {
     Decision::Respond(TaskReply::Wait(holder.cloned().map(Box::new)))
+}
+
+fn list(state: &MasterState, sessions: &Sessions, now: Instant, name: &str) -> TaskReply {
+    let Some(volume) = state.volumes.get(name).map(|it| it.id) else {
+        return TaskReply::Tasks(Vec::new());
+    };
+    let may_write = |session| sessions.presence(now, session, Duration::ZERO) != Presence::Absent;
+    let has_attended = |session| state.tasks.mounts.values().any(|it| it.session == session);
+    let mut writable =
+        (state.sessions.iter()).filter(|it| it.1.volume == volume && !it.1.read_only);
+    if writable.any(|(id, _)| may_write(*id) && !has_attended(*id)) {
+        return TaskReply::Unlisted;
+    }
+    let running =
+        (state.tasks.on(volume)).filter(|it| it.2.replaced_in.is_none() && may_write(it.1));
+    TaskReply::Tasks(running.map(|it| it.2.task.clone()).collect())
 }
 
 fn attend(state: &MasterState, mount: MountId, session: SessionId) -> Decision {

@@ -127,6 +127,8 @@ pub enum TaskReply {
     TooLarge,
     /// The cluster is below feature level 11.
     Unsupported,
+    /// The response to [`TaskRequest::List`] while the volume has a writable mount whose programs make no claims.
+    Unlisted,
 }
 
 /// A change of the claims, in the master's log.

@@ -159,13 +159,18 @@ fn has_failed_on_volume(container: &ContainerInspectResponse) -> bool {
     error.is_some_and(|error| VOLUME_ERRORS.iter().any(|it| error.contains(it)))
 }
 
+/// An image's name without its registry, tag and digest. A successor may run another version.
+fn program_of(image: &str) -> Option<&str> {
+    image.rsplit('/').next()?.split([':', '@']).next()
+}
+
 fn succeeds(task: &Task, container: &Value) -> bool {
-    let is_alike =
-        container["Image"] == task.image_id || container["Config"]["Image"] == task.image;
+    let program = container["Config"]["Image"].as_str().and_then(program_of);
+    let is_alike = container["Image"] == task.image_id || program == program_of(&task.image);
     is_alike && task.created_ms > parse_time_ms(&container["Created"])
 }
 
-/// Below feature level 11 the cluster does not know which containers run, so any volume may have one.
+/// Unless the cluster knows all programs that can write to the volume, any of them may be one.
 fn may_have_successor(reply: &TaskReply, container: &Value) -> bool {
     !matches!(reply, TaskReply::Tasks(all) if !all.iter().any(|it| succeeds(it, container)))
 }
@@ -283,7 +288,7 @@ impl Starter {
         Ok(container.as_ref().map(Run::of))
     }
 
-    /// Whether the container was fenced, and a later one of its image runs on one of these volumes.
+    /// Whether the container was fenced, and a later one of its image may run on one of these volumes.
     async fn has_successor(&self, id: &str, run: &Run, names: &[String]) -> Result<bool> {
         if self.verdicts.all.lock().get(id) != Some(&(run.clone(), Verdict::StartAlone)) {
             return Ok(false);
@@ -322,6 +327,7 @@ mod tests {
     #[test]
     fn a_fenced_container_stays_stopped_while_the_running_ones_are_unknown() {
         assert!(may_have_successor(&TaskReply::Unsupported, &json!({})));
+        assert!(may_have_successor(&TaskReply::Unlisted, &json!({})));
         assert!(!may_have_successor(&TaskReply::Tasks(vec![]), &json!({})));
     }
 
@@ -364,6 +370,7 @@ mod tests {
         };
         let others = [("redis", 3000), ("redis", 1000), ("backup", 3000)].map(task);
         assert_eq!(others.map(|it| succeeds(&it, &own)), [true, false, false]);
+        assert!(succeeds(&task(("mirror:5000/library/redis:8", 3000)), &own));
     }
 
     #[test]

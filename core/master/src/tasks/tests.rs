@@ -313,3 +313,26 @@ fn the_table_is_bounded() {
     assert_eq!(mounts.len(), 2 + 256);
     assert!(mounts.contains_key(&MountId(299)) && !mounts.contains_key(&MountId(10)));
 }
+
+#[test]
+fn the_running_tasks_are_unknown_while_a_mount_without_claims_can_write() {
+    let mut master = Master::new();
+    let (running, list) = (container(1, "redis"), TaskRequest::List("default".into()));
+    master.start(A, &running);
+    let listed = TaskReply::Tasks(vec![running]);
+    for (nonce, read_only, expected) in [(100, true, &listed), (101, false, &TaskReply::Unlisted)] {
+        let entry = Entry::CreateSession {
+            volume: "default".into(),
+            read_only,
+            nonce,
+        };
+        let Reply::Session(session, _) = master.apply(entry) else {
+            panic!("no session")
+        };
+        let created = Input::Created(session);
+        master.sessions.handle_input(master.now, created);
+        assert_eq!(master.ask(&list), *expected);
+    }
+    (0..=SESSION_TERM.as_secs()).for_each(|_| master.tick());
+    assert_eq!(master.ask(&list), listed);
+}
