@@ -6,7 +6,6 @@ mod build;
 mod hunt;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,8 +17,6 @@ use crate::test_binaries::LIB;
 use crate::workspace::Workspace;
 
 const FILE: &str = "xtask/planted.toml";
-/// What `--write` writes.
-const PAGE: &str = "docs/development/planted.md";
 
 /// `cargo xtask planted`.
 #[derive(clap::Args)]
@@ -36,9 +33,6 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true, conflicts_with = "explain",
         value_parser = clap::value_parser!(u64).range(1..))]
     ranges: u64,
-    /// Put the table into docs/development/planted.md
-    #[arg(long, conflicts_with_all = ["name", "explain", "list"])]
-    write: bool,
 }
 
 #[derive(Deserialize)]
@@ -172,16 +166,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         return draw(chosen.iter().copied().map(hunt), picture);
     }
     println!(
-        "{:<30} {:<9} {:<14} {:>7}  rule",
+        "{:<30} {:<9} {:<26} {:>7}  rule",
         "bug", "", "seeds", "seconds"
     );
-    let (mut rows, mut missed) = (Vec::new(), Vec::new());
+    let mut missed = Vec::new();
     for planted in &chosen {
         match look_for(&hunt(planted), arguments.ranges) {
-            Ok(row) => {
-                println!("{}", row.line());
-                rows.push(row);
-            }
+            Ok(row) => println!("{}", row.line()),
             Err(error) => {
                 println!("{:<30} NOT FOUND: {error:#}", planted.name);
                 missed.push(planted.name.as_str());
@@ -192,10 +183,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         bail!("not found: {}", missed.join(", "));
     }
     println!("{} planted bugs", chosen.len());
-    if arguments.write {
-        let page = page(&rows, arguments.ranges, &workspace.commit());
-        std::fs::write(workspace.root.join(PAGE), page).context(PAGE)?;
-    }
     Ok(())
 }
 
@@ -237,49 +224,20 @@ fn look_for<'a>(hunt: &Hunt<'a>, ranges: u64) -> Result<Row<'a>> {
 
 impl Row<'_> {
     fn line(&self) -> String {
-        let seeds = self.found.seed.map_or_else(
-            || "-".to_owned(),
-            |(first, tried)| format!("{tried} (to {first})"),
-        );
+        let seeds = match (self.found.seed, self.median) {
+            (None, _) => "-".to_owned(),
+            (Some((first, tried)), Some(median)) => {
+                format!("{tried} (to {first}), median {median}")
+            }
+            (Some((first, tried)), None) => format!("{tried} (to {first}), once"),
+        };
         let seconds = self.found.took.as_secs_f64();
         let Planted { name, rule, .. } = self.planted;
         format!(
-            "{name:<30} {:<9} {seeds:<14} {seconds:>7.1}  {rule}",
+            "{name:<30} {:<9} {seeds:<26} {seconds:>7.1}  {rule}",
             "found"
         )
     }
-
-    /// Of the page's table.
-    fn cells(&self) -> String {
-        let seeds = match (self.found.seed, self.median) {
-            (None, _) => "-".to_owned(),
-            (Some(_), Some(median)) => median.to_string(),
-            (Some((_, tried)), None) => format!("{tried} once"),
-        };
-        let Planted {
-            name,
-            rule,
-            package,
-            test,
-            ..
-        } = self.planted;
-        let package = package.trim_start_matches("polyfs-");
-        let seconds = self.found.took.as_secs_f64();
-        format!("| `{name}` | {rule} | {package}: `{test}` | {seeds} | {seconds:.0} |")
-    }
-}
-
-fn page(rows: &[Row<'_>], ranges: u64, commit: &str) -> String {
-    let mut page = format!(
-        "# Planted bugs\n\nWritten by `cargo xtask planted --ranges {ranges} --write` at {commit}; [testing.md](testing.md) says what this \
-         is. Seeds: how many it took until one failed, in the median of {ranges} ranges of seeds; `-` marks tests without seeds, \
-         which show the rule, not that a random run would meet its breach. Seconds: of the first range, after the build.\n\n\
-         | bug | the rule it breaks | found by | seeds | seconds |\n|---|---|---|---:|---:|\n"
-    );
-    for row in rows {
-        writeln!(page, "{}", row.cells()).expect("a string takes all");
-    }
-    page
 }
 
 #[cfg(test)]
@@ -332,11 +290,7 @@ mod tests {
             },
             median,
         };
-        let cells = |median| row(median).cells();
-        assert_eq!(
-            cells(Some(5)),
-            "| `one` | P1: one | core: `seeds` | 5 | 2 |"
-        );
-        assert!(cells(None).contains("| 8 once |"));
+        assert!(row(Some(5)).line().contains("8 (to 307), median 5"));
+        assert!(row(None).line().contains("8 (to 307), once"));
     }
 }

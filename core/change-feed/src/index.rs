@@ -8,7 +8,6 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::feed::{Link, LoggedChange};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
 use super::event::{Event, EventKind};
@@ -82,11 +81,7 @@ impl Index {
             self.former.clear();
         }
         // Undoing them first gives each change the path that it had at the time.
-        for (.., change) in changes
-            .iter()
-            .rev()
-            .filter(|_| !planted!("feed_index_not_rewound"))
-        {
+        for (.., change) in changes.iter().rev() {
             self.apply(change, false);
         }
         let (mut replayed, mut reported) = (Replayed::default(), SortedSet::new());

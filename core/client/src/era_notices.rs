@@ -4,7 +4,6 @@ use polyfs_schema::admin;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::ERA_HOLD;
 use polyfs_schema::master_rpc::MasterRequest;
-use polyfs_schema::planted;
 use polyfs_schema::snapshot::{EraNotice, SnapshotRequest};
 
 use super::calls::dispatch;
@@ -35,7 +34,7 @@ pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
         },
         EraNotice::Hold(era) => {
             // The snapshot would lack the size of acknowledged appends (P17).
-            if parts.files.has_open_tails() && !planted!("hold_with_open_tail") {
+            if parts.files.has_open_tails() {
                 parts.env.era.skip_hold(era);
             }
             parts.env.timers.set(now + ERA_HOLD, Wake::Era);

@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, LockOwner, Outcome};
 
@@ -84,9 +83,7 @@ impl Interrupts {
             subjects,
         });
         let mut busy = self.abandoned.values().flat_map(|call| &call.subjects);
-        if busy.any(|subject| subjects.contains(&Some(*subject)))
-            && !planted!("abandoned_call_overtaken")
-        {
+        if busy.any(|subject| subjects.contains(&Some(*subject))) {
             self.deferred.push(Deferred::Call(id, call));
             return None;
         }

@@ -5,7 +5,6 @@
 //! layout each mount uses, and nothing is converted when the level is raised.
 
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::vfs::{LockKind, LockRange};
 
 /// The last byte that Linux can lock (`OFFSET_MAX`); as the end of a range it means the end of the file.
@@ -36,7 +35,6 @@ impl LockLayout {
     pub fn flock(self, kind: LockKind, pid: u32) -> LockRange {
         let (start, end) = match self {
             Self::Combined => (0, LAST_BYTE),
-            Self::Independent if planted!("flock_misses_older_flock") => (u64::MAX, u64::MAX),
             Self::Independent => (LAST_BYTE, LAST_BYTE),
         };
         LockRange {

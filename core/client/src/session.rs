@@ -13,7 +13,6 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
 use polyfs_schema::task::{MountId, TaskReply};
 use polyfs_schema::time::Instant;
@@ -187,7 +186,7 @@ impl Session {
 
     /// Whether close(2) must wait for write-back, because that may fail for lack of space.
     pub(super) fn is_low_on_space(&self) -> bool {
-        self.low_on_space && !planted!("full_cluster_untold")
+        self.low_on_space
     }
 
     /// Extends the session after the master confirmed a request sent at `sent`.
@@ -350,7 +349,7 @@ impl Session {
 
     /// A mount that only holds leases gets no redirects, but must still find new leaders in time (P8).
     fn observe_map_version(&mut self, env: &mut Env, version: u64) {
-        if self.map_version < version && !planted!("old_map_kept") {
+        if self.map_version < version {
             self.map_version = version;
             self.update_map(env);
         }
@@ -594,10 +593,8 @@ impl Session {
         self.valid_until = Instant(0);
         // Late responses for the old session must not affect the new one.
         let in_flight = &mut self.in_flight;
-        in_flight.retain(|_, (purpose, _)| {
-            !matches!(purpose, Purpose::Renew | Purpose::Patience(..))
-                || planted!("old_session_answered")
-        });
+        in_flight
+            .retain(|_, (purpose, _)| !matches!(purpose, Purpose::Renew | Purpose::Patience(..)));
     }
 
     pub(super) fn close(&mut self, env: &mut Env) {

@@ -5,7 +5,6 @@
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, Refusal};
 
 use super::calls::{completion, locking, runner};
@@ -22,7 +21,7 @@ use crate::port::Output;
 /// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
 /// `is_any_lost` also counts the locks that their owners have released since the session ended.
 fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: bool) -> LockLosers {
-    if planted!("lost_locks_untold") || parts.env.era.snapshot().is_some() {
+    if parts.env.era.snapshot().is_some() {
         return LockLosers::default();
     }
     let losers = LockLosers::take(parts, selects);
@@ -81,7 +80,7 @@ pub(super) fn recover(parts: &mut Parts) {
     let losses = layer.stats().losses;
     driver::on_session_loss(layer, &mut cx);
     // A lock's holder assumes that its files are as it left them: SQLite would roll back from a journal that is now empty.
-    let is_intact = layer.stats().losses == losses || planted!("locks_outlive_deferred_changes");
+    let is_intact = layer.stats().losses == losses;
     parts.locks.reclaim = reclaim.filter(|_| is_intact);
     let reclaims = parts.locks.reclaim.is_some();
     let mut restarted = parts.requests.of_reclaim();

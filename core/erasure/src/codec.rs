@@ -6,7 +6,6 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{AttemptId, ContentHash, Layout, Shard};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 use reed_solomon_simd::{ReedSolomonDecoder, ReedSolomonEncoder};
 use thiserror::Error;
 
@@ -111,9 +110,10 @@ pub fn decode(layout: &Layout, shards: &[Option<Bytes>]) -> Result<Bytes, CodecE
 
 pub(super) fn is_intact(layout: &Layout, index: usize, bytes: &[u8]) -> bool {
     bytes.len() == layout.shard_bytes() as usize
-        && layout.shards.get(index).is_some_and(|it| {
-            it.hash == ContentHash::of(bytes) || planted!("shard_decoded_unverified")
-        })
+        && layout
+            .shards
+            .get(index)
+            .is_some_and(|it| it.hash == ContentHash::of(bytes))
 }
 
 /// Adds the missing data shards to `parts`, which has the same pages of at least k shards. The code works on columns of 64

@@ -3,7 +3,6 @@
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::shard::ReleaseCount;
 
 /// The regions whose shards on this node all had owners at some release count. Counts only trigger checks, so a stale one
@@ -27,8 +26,6 @@ impl CheckedRegions {
 
     /// Records a new shard. Its attempt may have been cancelled before it arrived, so its region is due.
     pub fn stored(&mut self, place: Place) {
-        if !planted!("late_shard_leaks") {
-            self.0.retain(|_, (places, _)| !places.contains(place));
-        }
+        self.0.retain(|_, (places, _)| !places.contains(place));
     }
 }

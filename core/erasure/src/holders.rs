@@ -4,7 +4,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// A response is overdue after this long, plus a multiple of the usual latency.
@@ -37,9 +36,7 @@ impl HolderHealth {
 
     /// Records an overdue response or a failed connection.
     pub fn mark_slow(&mut self, now: Instant, node: NodeId) {
-        if !planted!("slow_holder_awaited") {
-            self.slow.entry(node).or_insert(Some(now + TRIAL_PAUSE));
-        }
+        self.slow.entry(node).or_insert(Some(now + TRIAL_PAUSE));
     }
 
     /// Records a response that a read has waited for.

@@ -7,7 +7,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{Layout, ReadReply, SealedRead};
 use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, ChunkRead, LogPosition, Request};
 use polyfs_schema::time::Instant;
 
@@ -53,7 +52,7 @@ impl LayoutCache {
             chunk, offset, len, ..
         } = key.read;
         let (validity, layout) = self.layouts.get(&chunk)?;
-        (*validity == key.validity || planted!("layout_outlives_write")).then(|| SealedRead {
+        (*validity == key.validity).then(|| SealedRead {
             chunk,
             offset,
             len,

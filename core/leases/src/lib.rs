@@ -13,7 +13,6 @@ use alloc::vec::Vec;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{LeaseKind, LeaseSerial, RecallKind};
 use polyfs_schema::time::Instant;
 
@@ -261,7 +260,7 @@ impl LeaseTable {
                 kind,
                 ticket,
             });
-        } else if !planted!("lost_recall_not_repeated") {
+        } else {
             file.reset_recalls();
         }
         (self.recall_for_first(ino), again)
@@ -316,7 +315,7 @@ impl LeaseTable {
                 let serial = self.last_serial.advance();
                 file.hold(first.session, first.kind, serial);
                 if let Some(held) = file.holders.get_mut(&first.session) {
-                    held.is_notified = planted!("recalled_before_granted");
+                    held.is_notified = false;
                 }
                 let term = self.terms.entry(first.session).or_insert(until);
                 *term = (*term).max(until);

@@ -61,7 +61,6 @@ pub use polyfs_schema::heartbeat::{
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::limits::{DEAD_AFTER, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{HealthReason, List};
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 pub use polyfs_schema::split::Measure;
 use polyfs_schema::split::Split;
@@ -418,7 +417,7 @@ impl Controller {
 
     /// Must run before this report's claims are recorded.
     fn note_new_leaders(&mut self, now: Instant, node: NodeId, replicas: &[ReplicaReport]) {
-        for held in replicas.iter().filter(|_| !planted!("elected_hands_over")) {
+        for held in replicas {
             let is_new = |_: &&LeaderReport| !self.claims.contains(&(held.group, node));
             let Some(leader) = held.leader.as_ref().filter(is_new) else {
                 continue;
@@ -682,7 +681,7 @@ impl Controller {
         });
         let last = fresh.max_by_key(|(_, _, leader)| leader.term)?;
         let is_deposed = self.terms.get(&group) > Some(&last.2.term);
-        (!is_deposed || planted!("deposed_leader_believed")).then_some(last)
+        (!is_deposed).then_some(last)
     }
 }
 

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::host::Reporter;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 
 use crate::state::MasterState;
 
@@ -87,7 +86,7 @@ impl Domains {
     pub(crate) fn new(nodes: &[Location<'_>]) -> Self {
         let by_host = machines_by_host(nodes);
         let (physical, is_complete) = merge_by_boot_id(nodes, &by_host);
-        let are_enough = |it: &&Machines| count(it) >= DOMAINS_MIN && !planted!("machines_ignored");
+        let are_enough = |it: &&Machines| count(it) >= DOMAINS_MIN;
         // A partial merge would change with each heartbeat.
         let merged = is_complete.then_some(&physical);
         let machines = merged.into_iter().chain([&by_host]).find(are_enough);
@@ -203,7 +202,7 @@ impl Topology {
 
     /// Whether so many voters fit on separate machines, and survive each failure that three would.
     pub(crate) fn separates(&self, voters: usize) -> bool {
-        let has_zones = self.zones >= DOMAINS_MIN && !planted!("zone_holds_master_quorum");
+        let has_zones = self.zones >= DOMAINS_MIN;
         match has_zones && voters >= DOMAINS_MIN {
             true => self.survives_any_zone(voters),
             false => self.machines >= voters,

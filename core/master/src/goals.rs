@@ -52,10 +52,7 @@ pub(crate) struct Goal {
 impl Goal {
     /// The voters that it should have on nodes with this topology.
     pub(crate) fn voters_in(&self, topology: &Topology) -> usize {
-        match planted!("voters_ignore_domains") && self.prefers_ssd {
-            true => self.voters,
-            false => topology.voters_max(self.voters).max(self.voters_min),
-        }
+        topology.voters_max(self.voters).max(self.voters_min)
     }
 }
 
@@ -118,9 +115,6 @@ impl Goals {
                 is_abandoned,
             };
             pools.insert(id, goal);
-        }
-        if planted!("metadata_ignores_volumes") {
-            (demand, is_everywhere) = (0, false);
         }
         let shared = Goal {
             voters: settings.replicas,

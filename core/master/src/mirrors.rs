@@ -11,7 +11,6 @@ pub use polyfs_schema::mirror::{
     LockAction, MirrorEntry, MirrorInfo, MirrorKey, MirrorMode, MirrorRecord, MirrorReply,
     MirrorReport, MirrorRequest, MirrorUpdate, RunnerId,
 };
-use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now, Timestamp};
 
 use super::entry::Reply;
@@ -98,12 +97,7 @@ impl Tenure {
         if *reply != MirrorReply::Done {
             self.until = self.until.min(now);
         } else if !self.is_over(now) {
-            let start = if planted!("mirror_lock_counts_from_reply") {
-                now
-            } else {
-                sent
-            };
-            (self.is_granted, self.until) = (true, self.until.max(start + RUNNER_TERM));
+            (self.is_granted, self.until) = (true, self.until.max(sent + RUNNER_TERM));
         }
     }
 
@@ -220,12 +214,7 @@ impl MirrorLocks {
 
     fn describe(&self, now: Now, (key, stored): (&MirrorKey, &MirrorRecord)) -> MirrorInfo {
         let renewal = self.renewals.get(key);
-        let since = if planted!("mirror_lock_lost_in_failover") {
-            Instant(0)
-        } else {
-            self.since
-        };
-        let silence = now.mono.since(renewal.map_or(since, |(at, _)| *at));
+        let silence = now.mono.since(renewal.map_or(self.since, |(at, _)| *at));
         let latest = renewal
             .map(|(_, it)| it)
             .filter(|it| it.runner == stored.runner);

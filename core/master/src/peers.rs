@@ -12,7 +12,6 @@ use polyfs_schema::heartbeat::NodeReport;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::node::Peers;
-use polyfs_schema::planted;
 
 use super::state::MasterState;
 
@@ -107,7 +106,7 @@ impl PeerIndex {
 /// A map that may be partial claims none, so that the receiver still gets the master's update.
 #[must_use]
 pub fn relay(own: Peers, version: u64, groups: &BTreeSet<GroupId>) -> (Peers, u64) {
-    if own.addresses.len() <= WHOLE_MAP_NODES_MAX || planted!("partial_peer_map_relayed") {
+    if own.addresses.len() <= WHOLE_MAP_NODES_MAX {
         return (own, version);
     }
     let mut part = Peers::default();

@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{BootNumber, Epoch, GroupId, NodeId, SessionId, VolumeId};
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::session_ends::{FenceReport, FenceRole, SessionSet};
@@ -54,7 +53,6 @@ fn data_users(state: &MasterState) -> SortedMap<Option<VolumeId>, Vec<SessionId>
         if of_tokens.contains(id) && record.is_some_and(|it| it.phase != Phase::Purging) {
             pools.extend(state.data_sources(session.volume).into_iter().map(pool_of));
         }
-        pools.retain(|it| it.is_none() || !planted!("session_end_skips_its_pool"));
         pools.compact_sort();
         pools.dedup();
         for pool in pools {
@@ -115,7 +113,7 @@ impl EndTracker {
         for (id, group) in &state.groups {
             let sessions = match group.region {
                 None => continue,
-                Some((Space::Data, places)) if !planted!("session_end_waits_for_all_pools") => {
+                Some((Space::Data, places)) => {
                     users.get(&places.pool()).map_or(&[][..], Vec::as_slice)
                 }
                 Some(_) => ending.as_slice(),
@@ -150,7 +148,6 @@ impl EndTracker {
         let is_informed = |id: &NodeId| self.informed.contains_key(id);
         self.ended == ended(state) && state.nodes.keys().all(is_informed)
             || now.since(since) > TOKEN_READ_WAIT
-            || planted!("revocation_ignores_followers")
     }
 
     /// The regions that may still accept an ended session.
@@ -296,7 +293,7 @@ fn is_fenced(leader: &FenceReport, known: Epoch, reports: &[(NodeId, &FenceRepor
     let confirming = reports
         .iter()
         .filter(|(_, it)| voters.contains(&it.replica) && (1..=leader.term).contains(&it.term));
-    *epoch == known && (confirming.count() * 2 > voters.len() || planted!("deposed_leader_fences"))
+    *epoch == known && confirming.count() * 2 > voters.len()
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESSION_TERM};
-use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now};
 
 /// An event that affects session deadlines.
@@ -252,10 +251,11 @@ impl Sessions {
     }
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
-        let Some(known) = self.expiries.get_mut(&session).filter(|known| {
-            (!known.ending && !known.is_revoked && known.deadline() > now)
-                || planted!("session_revived_while_ending")
-        }) else {
+        let Some(known) = self
+            .expiries
+            .get_mut(&session)
+            .filter(|known| !known.ending && !known.is_revoked && known.deadline() > now)
+        else {
             // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };

@@ -15,7 +15,6 @@ use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, Sorte
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::messages::{HealthReason, Name, RefusalReason};
-use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::{
@@ -156,7 +155,7 @@ impl ShardLedger {
             .get(&node)
             .is_none_or(|it| it.0.state == HolderState::Gone);
         self.regions(state).all(|region| match region {
-            None => planted!("drain_skips_unreported_region"),
+            None => false,
             Some((at, report)) => {
                 // A follower with an earlier plan could become the leader until that plan expires.
                 *at >= *since + PLAN_LIFE
@@ -389,7 +388,7 @@ fn is_expendable(state: &MasterState, pool: VolumeId, region: &super::state::Gro
                 .policy(id)
                 .is_none_or(|it| it.replicas != Replicas::Count(1))
     };
-    !state.data_readers(pool).into_iter().any(needs_it) && !planted!("lost_pool_awaited_for_shards")
+    !state.data_readers(pool).into_iter().any(needs_it)
 }
 
 fn is_reachable(holders: &Holders, node: NodeId) -> bool {

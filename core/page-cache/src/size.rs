@@ -6,7 +6,6 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
@@ -171,7 +170,6 @@ impl KernelSize {
                 [effect, it.effect] == [Effect::SharedExtend; 2]
                     && it.thread != thread
                     && now < it.until
-                    && !planted!("parallel_writes_confirmed_together")
             };
             // The requests of one write(2) take effect together, and after those of the lock's previous holder.
             let earlier = self

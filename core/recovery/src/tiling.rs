@@ -8,7 +8,6 @@ use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedSet};
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, VolumeId};
 use polyfs_schema::place::Places;
-use polyfs_schema::planted;
 use polyfs_schema::recovery::ReplicaSummary;
 use polyfs_schema::request::Space;
 
@@ -40,7 +39,6 @@ fn is_abandoned(replica: &ReplicaSummary, all: &[&ReplicaSummary]) -> bool {
         && all
             .iter()
             .any(|it| it.group > replica.group && start(it) == start(replica))
-        && !planted!("recovery_takes_abandoned_region")
 }
 
 pub(super) fn pool_of(replica: &ReplicaSummary) -> Option<VolumeId> {
@@ -92,9 +90,7 @@ pub(super) fn tiles_with_pools(
             edges.extend([region.places.start, region.places.end]);
         }
     }
-    if !planted!("recovery_takes_any_replica") {
-        ranked.compact_sort();
-    }
+    ranked.compact_sort();
     let mut tiles = Vec::new();
     for Places { mut start, end } in ranges {
         for &end in edges.range(start + 1..end).chain([&end]) {

@@ -12,7 +12,6 @@ use polyfs_region::offline::Scan;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::{Phase, VolumeRecord};
@@ -73,11 +72,7 @@ pub(super) fn reconcile(
                 VolumeRecord { name, ..old }
             }
             // It may have been published and written to. The next attempt would delete it under its staged name.
-            Some(old)
-                if is_stale
-                    && staged_for(&old).is_some()
-                    && !planted!("recovery_keeps_staged_name") =>
-            {
+            Some(old) if is_stale && staged_for(&old).is_some() => {
                 state.volumes.remove(&old.name);
                 let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
                 VolumeRecord { name, ..old }

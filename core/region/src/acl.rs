@@ -13,7 +13,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::txn::Step;
@@ -75,8 +74,7 @@ pub(super) fn set(
             return answer(Ok(MetaReply::Done));
         }
         (AclKind::Default, FileKind::Directory) => {
-            if !cx.places.covers(ino.bucket().places()) && !planted!("default_acl_in_one_fragment")
-            {
+            if !cx.places.covers(ino.bucket().places()) {
                 return Ok(Applied::Distributed(steps(ino, value)));
             }
             store(state, ino, &mut inode, kind, value)?;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, DataReply, Refusal};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
@@ -40,7 +39,7 @@ pub(crate) fn query(
             return Ok(DataFound::Error(FsError::Invalid));
         }
         // Once the region knows that a snapshot is removed, it frees the versions that record the changes since then.
-        let is_swept = eras.is_removed(since) && !planted!("changes_since_removed_snapshot");
+        let is_swept = eras.is_removed(since);
         masks.push(match is_swept || lost::is_affected(state, &chunk)? {
             true => PageMask::ALL,
             false => old_pages::changed_between(state, chunk, since, at.era)?,

@@ -8,7 +8,6 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
-use polyfs_schema::planted;
 use polyfs_schema::records::Inode;
 use polyfs_schema::records::key;
 pub(crate) use polyfs_schema::stamp::{generation_of, in_generation, time_of};
@@ -70,12 +69,11 @@ pub(super) fn correct(state: &mut dyn Kv, command: &Command) -> Result<(), KvErr
         | CommandBody::Forget { .. }
         | CommandBody::Unleased { .. } => return Ok(()),
     };
-    if now.seconds <= 0 || !is_ahead(state, now)? || planted!("region_clock_stays_ahead") {
+    if now.seconds <= 0 || !is_ahead(state, now)? {
         return Ok(());
     }
     let generation = generation_of(last_stamp(state)?.unwrap_or_default());
-    let next = generation + i64::from(!planted!("stamps_set_back"));
-    record::write(state, &key::clock(), &in_generation(next, now))
+    record::write(state, &key::clock(), &in_generation(generation + 1, now))
 }
 
 /// A decision as a participant applies it at `now`. A coordinator's wrong clock must not spread: each transaction would

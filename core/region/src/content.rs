@@ -406,10 +406,7 @@ fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result
     let keeps_unwritten = record::level(state)? >= Level::UNWRITTEN_TAILS
         && !has_inline(state, ino)?
         && !planted!("takeover_frees_unwritten_tail");
-    let has_content = |run: &Run| match run.is_borrowed() {
-        true => !planted!("takeover_frees_borrowed_tail"),
-        false => run.written || keeps_unwritten,
-    };
+    let has_content = |run: &Run| run.is_borrowed() || run.written || keeps_unwritten;
     let stays = inside && last.iter().any(has_content);
     if stays {
         inode.cut = Some(inode.cut.map_or(inode.size, |cut| cut.min(inode.size)));

@@ -11,7 +11,6 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::records::{CourtesyEvent as Event, CourtesyLog};
 use polyfs_schema::time::Timestamp;
@@ -79,15 +78,14 @@ impl Log {
     pub(super) fn note_lock(&mut self, lock: LockRange) {
         let lock = LockRange { pid: 0, ..lock };
         let mut since_last_end = self.events.iter().rev().map_while(locked);
-        if !since_last_end.any(|it| it == lock) && !planted!("released_conflict_forgotten") {
+        if !since_last_end.any(|it| it == lock) {
             self.events.push(Event::Locked(lock));
         }
     }
 
     /// The region will not see the file's next locks.
     pub(super) fn note_delegation(&mut self) {
-        let stays = planted!("courtesy_outlives_delegation");
-        self.events.retain(|_| stays);
+        self.events.clear();
     }
 
     pub(super) fn allows_delegation(&self, now: Timestamp) -> bool {

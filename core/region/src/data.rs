@@ -100,7 +100,7 @@ pub(super) fn apply(
             chunk: name, fence, ..
         } => {
             // A delayed copy must not undo the writes that followed an earlier one.
-            if chunk(state, name)?.is_some_and(|it| it.written) && !planted!("unshare_overwrites") {
+            if chunk(state, name)?.is_some_and(|it| it.written) {
                 return under_fence(state, name, *fence, &[], Fill::Payload, |_| Ok(()));
             }
             write(state, name, *fence, 0, payload)
@@ -161,22 +161,21 @@ fn scatter_chunks(
     let all: Vec<(u32, u32)> = writes.iter().flat_map(|it| it.1).copied().collect();
     // A token's rights were checked for the first chunk.
     let file_of = |it: &ChunkParts<'_>| (it.0.ino, it.0.volume());
-    let is_one_file = writes.iter().all(|it| file_of(it) == file_of(&writes[0]))
-        || planted!("scatter_crosses_volumes");
+    let is_one_file = writes.iter().all(|it| file_of(it) == file_of(&writes[0]));
     let is_valid = is_one_file && all.iter().all(|it| ChunkName::has_room_for(it.0, it.1));
     let Some(pieces) = split_payload(payload, &all).filter(|_| is_valid) else {
         return Ok(Answer::Data(Err(FsError::Invalid)));
     };
     let places = record::descriptor(state)?.places;
     for &(name, _) in writes {
-        if !places.contains(name.place()) && !planted!("scatter_ignores_split") {
+        if !places.contains(name.place()) {
             return Ok(Answer::Refused(Refusal::Changed));
         }
         let before = chunk(state, name)?;
-        if is_fenced(state, name, before, fence)? && !planted!("scatter_fences_checked_late") {
+        if is_fenced(state, name, before, fence)? {
             return Ok(Answer::Refused(Refusal::Fenced));
         }
-        if before.is_some_and(|it| it.stage == Stage::Sealed) && !planted!("scatter_ignores_seal") {
+        if before.is_some_and(|it| it.stage == Stage::Sealed) {
             return Ok(Answer::Refused(Refusal::Changed));
         }
     }

@@ -14,7 +14,6 @@ use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Seen};
 use polyfs_schema::txn::Step;
@@ -249,10 +248,8 @@ fn check(
         if !places.contains(ino.place()) {
             return Ok(Some(Stop::Distributed));
         }
-        let is_held = |it: &dir_lease::Record| {
-            it.holder.session == by.session && it.holder.grant <= by.grant
-                || planted!("dir_fence_unchecked")
-        };
+        let is_held =
+            |it: &dir_lease::Record| it.holder.session == by.session && it.holder.grant <= by.grant;
         last = dir_lease::covering(state, ino)?.filter(is_held);
         if last.is_none() {
             break;

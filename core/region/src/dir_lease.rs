@@ -11,7 +11,6 @@ use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Ino, Place};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::MetaOp;
 use polyfs_schema::stored::Stored as _;
@@ -102,7 +101,6 @@ pub(super) fn blocking(state: &dyn KvRead, command: &Command) -> Result<Option<R
                 found => Ok(found),
             }
         }
-        CommandBody::Prepare { .. } if planted!("prepare_ignores_dir_lease") => Ok(None),
         CommandBody::Prepare { txn, steps } => foreign(
             state,
             txn.session,
@@ -172,9 +170,7 @@ pub(super) fn end(state: &mut dyn Kv, lease: &Record, unused: Option<u32>) -> Re
                 &unused.max(lease.next).min(lease.end),
             )?;
         }
-        None if lease.next > lease.first && !planted!("deferred_files_unfenced") => {
-            fence_files(state, lease)?
-        }
+        None if lease.next > lease.first => fence_files(state, lease)?,
         Some(_) | None => {}
     }
     state.delete(&key::dir_lease(bucket))
@@ -211,7 +207,7 @@ pub(super) fn delay_split(
     cuts: impl Iterator<Item = Place>,
 ) -> Result<bool, KvError> {
     let mut waits = false;
-    for at in cuts.filter(|at| at.cuts_bucket() && !planted!("split_cuts_leased_bucket")) {
+    for at in cuts.filter(|at| at.cuts_bucket()) {
         if let Some(lease) = get(state, at.bucket())? {
             put(
                 state,

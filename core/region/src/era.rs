@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::records::Intent;
 use polyfs_schema::records::key::{self, Kind};
 pub use polyfs_schema::snapshot::RegionEra;
@@ -82,7 +81,7 @@ pub fn learn(state: &mut dyn Kv, volume: VolumeId, list: &SnapshotList) -> Resul
 
 /// A transaction that must finish before the era rises, because all its steps belong to one era.
 pub(super) fn blocking(state: &dyn KvRead, to: VolumeEra) -> Result<Option<TxnId>, KvError> {
-    if of(state, to.volume)?.era >= to.era || planted!("era_raised_over_intents") {
+    if of(state, to.volume)?.era >= to.era {
         return Ok(None);
     }
     let (from, end) = key::all_of(Kind::Intent);

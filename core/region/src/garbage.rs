@@ -111,7 +111,7 @@ pub(super) fn eras(state: &dyn KvRead, chunks: &[ChunkName]) -> Result<Vec<Volum
     let mut eras = Vec::new();
     for volume in SortedSet::from_iter(chunks.iter().map(ChunkName::volume)) {
         let era = era::of(state, volume)?.era;
-        if era > Era(0) && !planted!("delete_without_era") {
+        if era > Era(0) {
             eras.push(VolumeEra { volume, era });
         }
     }

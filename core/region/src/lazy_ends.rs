@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::Space;
 use polyfs_schema::session_ends::SessionSet;
@@ -23,7 +22,7 @@ pub fn is_affected(state: &dyn KvRead, ended: &SessionSet) -> Result<bool, KvErr
     let mut users = session::alive(state)?;
     users.extend(open_tail::list(state)?.iter().map(|it| it.session));
     users.extend(txn::records(state, places)?.iter().map(|it| it.txn.session));
-    Ok(users.iter().any(|it| ended.contains(*it)) && !planted!("used_region_ends_lazily"))
+    Ok(users.iter().any(|it| ended.contains(*it)))
 }
 
 /// Whether the region logs the session's end before the master forgets it, so that its own state is authoritative.

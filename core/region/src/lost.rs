@@ -16,7 +16,6 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, DataOp};
 use polyfs_schema::snapshot::Era;
@@ -83,9 +82,6 @@ pub fn ranges(
     snapshot: Option<Era>,
     within: Range<u32>,
 ) -> Result<Vec<Range<u32>>, KvError> {
-    if planted!("lost_bytes_read_as_zeros") {
-        return Ok(Vec::new());
-    }
     if !is_placeholder(chunk) {
         let missed = MissedRanges::of(state, chunk)?;
         return Ok(missed.map_or_else(Vec::new, |it| it.within(snapshot, within)));

@@ -10,7 +10,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{PLACES, Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 
 /// What a client or node knows of the regions.
@@ -71,7 +70,7 @@ impl RegionMap {
             let known = &self.lines[key];
             known.epoch > line.epoch || (known.epoch == line.epoch && known.group != line.group)
         };
-        let is_old = rivals.iter().any(is_newer) && !planted!("map_epoch_unchecked");
+        let is_old = rivals.iter().any(is_newer);
         let is_known = rivals.iter().any(|key| self.lines[key] == line);
         if is_old || is_known {
             return false;

@@ -115,11 +115,6 @@ pub(super) fn before_write(
     parts: &[(u32, u32)],
 ) -> Result<(), KvError> {
     let (touched, partial) = pages_of(parts);
-    let partial = if planted!("partial_page_moved") {
-        PageMask::NONE
-    } else {
-        partial
-    };
     save(state, *chunk, touched, partial)
 }
 
@@ -143,10 +138,7 @@ fn save(
     partial: PageMask,
 ) -> Result<(), KvError> {
     let eras = era::of(state, chunk.volume())?;
-    let Some(newest) = eras
-        .newest_snapshot()
-        .filter(|_| !planted!("old_pages_not_saved"))
-    else {
+    let Some(newest) = eras.newest_snapshot() else {
         return Ok(());
     };
     let versions = versions_after(state, chunk, newest)?;
@@ -156,9 +148,6 @@ fn save(
     };
     // A snapshot's chunk map may name a chunk that is written only later.
     if versions.is_empty() && !is_written(state, &chunk)? {
-        if planted!("old_holes_not_saved") {
-            return Ok(());
-        }
         return record::write(state, &key::old_chunk(&new), &Record::Absent);
     }
     move_unsaved(state, &versions, new, touched, partial)

@@ -50,8 +50,7 @@ pub(super) fn link(state: &mut dyn Kv, cx: EntryContext, ino: Ino) -> Result<(),
 fn is_being_linked(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
     Ok(
         inode::get(state, ino)?.is_some_and(|inode| is_linkable(ino, &inode))
-            && intent::blocks_inode(state, ino, &[])?.is_some()
-            && !planted!("temporary_freed_while_linked"),
+            && intent::blocks_inode(state, ino, &[])?.is_some(),
     )
 }
 

@@ -13,7 +13,6 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, NAME_BYTES_MAX};
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
     ChunkName, ChunkRead, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial,
@@ -443,7 +442,7 @@ fn tail_end(state: &dyn KvRead, name: &ChunkName, fence: Fence) -> Result<DataFo
     }
     let is_fenced = data::chunk(state, name)?.is_some_and(|it| it.fence >= fence)
         || state.get(&key::chunk(Kind::Tombstone, name))?.is_some();
-    if !is_fenced && !planted!("tail_end_read_unfenced") {
+    if !is_fenced {
         let chunk = *name;
         return Ok(DataFound::RaiseFence { chunk, fence });
     }
@@ -490,7 +489,7 @@ fn read(
     if fence < seen && !(fence == Fence(0) && lost::is_affected(state, name)?) {
         return Ok(DataFound::Refused(Refusal::Fenced));
     }
-    if fence > seen && !planted!("read_raises_no_fence") {
+    if fence > seen {
         return Ok(DataFound::RaiseFence {
             chunk: *name,
             fence,

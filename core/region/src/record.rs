@@ -5,7 +5,6 @@ use alloc::format;
 use polyfs_schema::command::{Descriptor, RegionRecord};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::{Level, Levels};
-use polyfs_schema::planted;
 use polyfs_schema::records::key;
 use polyfs_schema::stored::Stored;
 
@@ -34,7 +33,7 @@ pub fn level(state: &dyn KvRead) -> Result<Level, KvError> {
 /// # Errors
 /// If the state cannot be read or written, or this build does not support the level.
 pub fn raise_level(state: &mut dyn Kv, to: Level) -> Result<(), KvError> {
-    if (to < Level::VOLUMES || to <= level(state)?) && !planted!("region_level_falls") {
+    if to < Level::VOLUMES || to <= level(state)? {
         return Ok(());
     }
     Levels::BUILD

@@ -7,7 +7,6 @@
 
 use bytes::Bytes;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, DataReply, Request, RequestBody};
 use polyfs_schema::security::Rights;
 use polyfs_schema::snapshot::VolumeEra;
@@ -54,14 +53,14 @@ pub fn respond(
     };
     // After a rollback, a later term may belong to a history that lacks the position.
     let has_applied = term == position.term && index >= position.index;
-    if !has_applied && !planted!("lagging_replica_reads") {
+    if !has_applied {
         return Ok(None);
     }
     // A read that is retried after a split carries a position in another region's log.
     let is_this_log = position.group == request.header.group
         && position.epoch == request.header.epoch
         && position.epoch == record::descriptor(state)?.epoch;
-    if !is_this_log && !planted!("replica_ignores_epoch") {
+    if !is_this_log {
         return Ok(None);
     }
     read_if_allowed(state, rights, request, || query::data(state, read))
@@ -74,7 +73,7 @@ fn serve_snapshot(
     request: &Request,
 ) -> Result<Option<(DataReply, Bytes)>, KvError> {
     let known = era::of(state, snapshot.volume)?;
-    let is_complete = known.era > snapshot.era || planted!("replica_reads_open_era");
+    let is_complete = known.era > snapshot.era;
     match request.body.chunk_read() {
         Some(read)
             if is_complete

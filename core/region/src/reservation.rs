@@ -7,7 +7,6 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, CONTENT_RESERVED, MetaReply, Refusal};
 use polyfs_schema::volume::reserved_run;
 
@@ -44,7 +43,7 @@ pub(super) fn claim(state: &mut dyn Kv, ino: Ino, fence: Fence) -> Result<Answer
 
 /// Turns an unclaimed reservation into garbage. The caller stores or deletes the inode.
 pub(super) fn revoke(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result<(), KvError> {
-    if inode.content != CONTENT_RESERVED || planted!("reservation_not_revoked") {
+    if inode.content != CONTENT_RESERVED {
         return Ok(());
     }
     inode.content = 1;

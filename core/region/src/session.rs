@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::Life;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored;
@@ -44,10 +43,7 @@ pub fn may_forget(state: &dyn KvRead, session: SessionId) -> Result<bool, KvErro
         return Ok(false);
     }
     let tails = open_tail::list(state)?;
-    Ok(
-        tails.iter().all(|it| it.session != session)
-            || planted!("session_forgotten_with_open_tail"),
-    )
+    Ok(tails.iter().all(|it| it.session != session))
 }
 
 /// A session's status in this region. For a live session that was seen, this takes one read.
@@ -117,9 +113,7 @@ pub(super) fn alive(state: &dyn KvRead) -> Result<Vec<SessionId>, KvError> {
 
 /// Those of [`alive`] that may open a file of this volume.
 pub(super) fn alive_in(state: &dyn KvRead, volume: VolumeId) -> Result<Vec<SessionId>, KvError> {
-    select_alive(state, &|own| {
-        own == volume && !planted!("orphan_skips_own_volume")
-    })
+    select_alive(state, &|own| own == volume)
 }
 
 /// The live sessions whose volume is unknown or selected.
@@ -152,7 +146,7 @@ pub(super) fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
 /// `unheard`, it never reasserted, so its leases are unknown. Later leaders will not know of the session at all, so the
 /// state records the doubt.
 pub(super) fn end(state: &mut dyn Kv, session: SessionId, unheard: bool) -> Result<(), KvError> {
-    if unheard && !is_over(state, session)? && !planted!("unheard_end_forgotten") {
+    if unheard && !is_over(state, session)? {
         fences::doubt_all(state)?;
     }
     note_over(state, session)?;

@@ -44,11 +44,13 @@ pub(super) fn store(
         return Ok(());
     };
     let is_final = match answer {
-        Answer::Refused(Refusal::Fenced | Refusal::NoLease) => !planted!("lost_lease_forgotten"),
-        Answer::Refused(refusal) => *refusal == Refusal::Changed,
+        Answer::Refused(refusal) => matches!(
+            refusal,
+            Refusal::Fenced | Refusal::NoLease | Refusal::Changed
+        ),
         Answer::Meta(_) | Answer::Data(_) | Answer::Txn(_) | Answer::Viewed(..) => true,
     };
-    if !is_final || (planted!("failure_forgotten") && !matches!(answer, Answer::Meta(Ok(_)))) {
+    if !is_final {
         return Ok(());
     }
     debug_assert!(

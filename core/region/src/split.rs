@@ -158,8 +158,6 @@ fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
         Kind::SealCounters,
     ] {
         let forgotten = kind == Kind::Slot && planted!("split_forgets_slots")
-            || kind == Kind::SealCounters && planted!("split_forgets_attempts")
-            || kind == Kind::Era && planted!("split_forgets_eras")
             || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
         if !forgotten {
             let (from, to) = key::all_of(kind);

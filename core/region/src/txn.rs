@@ -139,7 +139,7 @@ pub(super) fn participate(
     txn: &TxnId,
     steps: &[Step],
 ) -> Result<TxnReply, KvError> {
-    if slot::is_executed(state, txn)? && !planted!("late_prepare_counts") {
+    if slot::is_executed(state, txn)? {
         return Ok(TxnReply::Finished);
     }
     prepare(state, places, txn, &within(places, steps))
@@ -191,7 +191,7 @@ pub(super) fn decide(
         return Ok(Applied::Txn(TxnReply::Decided(earlier)));
     }
     // P8: the next holder of the session's locks must not see any further change by it.
-    if session::is_over(state, txn.session)? && !planted!("dead_session_commits") {
+    if session::is_over(state, txn.session)? {
         abort(state, places, txn)?;
         return Ok(Applied::Txn(TxnReply::Decided(Decision::Abort)));
     }

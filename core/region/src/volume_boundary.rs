@@ -6,7 +6,6 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::MetaOp;
 use polyfs_schema::txn::Step;
 
@@ -45,7 +44,6 @@ pub(crate) fn confine(
         _ => return Ok(()),
     };
     if record::level(state)? >= Level::VOLUMES
-        && !planted!("volume_boundary_unchecked")
         && let Some(volume) = volume_of_op(state, op)?
     {
         steps.insert(0, Step::InVolume { ino, entry, volume });

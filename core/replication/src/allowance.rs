@@ -5,7 +5,6 @@
 use core::time::Duration;
 
 use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN};
-use polyfs_schema::planted;
 
 /// The longest sync that deadlines allow for.
 const SYNC_MAX: Duration = Duration::from_secs(10);
@@ -30,9 +29,6 @@ impl Allowance {
     /// For log writes that take `sync`, and responses that come `response` later than on an idle path.
     #[must_use]
     pub fn new(sync: Duration, response: Duration) -> Self {
-        if planted!("deadlines_fixed") {
-            return Self::default();
-        }
         Self {
             sync: sync.min(SYNC_MAX),
             response: response.min(RESPONSE_MAX),

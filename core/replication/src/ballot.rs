@@ -9,7 +9,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::planted;
 
 /// One round of a candidate's vote requests. Later rounds compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +36,7 @@ impl Grant {
     pub fn needs_unanimity(self) -> bool {
         // A leader transfers leadership only to a replica that has its whole log.
         let candidate_in_doubt = self.candidate_in_doubt && !self.is_transfer;
-        (self.voter_in_doubt || candidate_in_doubt) && !planted!("doubtful_majority_elects")
+        self.voter_in_doubt || candidate_in_doubt
     }
 }
 

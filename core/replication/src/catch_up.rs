@@ -6,7 +6,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::catch_up::{Fingerprint, KeyListing};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 
 /// The stamp that a log entry leaves on the chunks that it changes.
 ///
@@ -14,9 +13,6 @@ use polyfs_schema::planted;
 /// is included because the log of a split's child starts again at index 1.
 #[must_use]
 pub fn stamp(group: GroupId, index: u64) -> u64 {
-    if planted!("chunks_compared_by_checksum") {
-        return 1;
-    }
     group.0.rotate_left(40) ^ index
 }
 
@@ -49,9 +45,7 @@ pub fn difference<'a>(leader: &'a KeyListing, follower: &'a KeyListing) -> Diffe
             Some(_) => {}
         }
     }
-    if !planted!("difference_omits_deletions") {
-        found.deleted.extend(held.into_keys());
-    }
+    found.deleted.extend(held.into_keys());
     found
 }
 
@@ -61,7 +55,7 @@ pub fn equal_pages(leader: &[(u16, Fingerprint)], follower: &[(u16, Fingerprint)
     let mut equal = PageMask::NONE;
     for (page, hash) in leader {
         let found = follower.binary_search_by_key(page, |it| it.0);
-        if found.is_ok_and(|at| follower[at].1 == *hash) && !planted!("equal_pages_sent") {
+        if found.is_ok_and(|at| follower[at].1 == *hash) {
             equal = equal.with(PageMask::single(*page));
         }
     }

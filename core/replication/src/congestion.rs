@@ -8,7 +8,6 @@ use alloc::collections::VecDeque;
 use core::ops::Range;
 use core::time::Duration;
 
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// The window of a new or long idle connection.
@@ -124,7 +123,7 @@ impl Window {
 
     /// Keeps the queue much shorter, for commits on the same link. A pause of either process then leaves the link idle.
     pub fn set_yielding(&mut self, is_yielding: bool) {
-        self.is_yielding = is_yielding && !planted!("window_never_yields");
+        self.is_yielding = is_yielding;
     }
 
     /// The most bytes in flight.
@@ -220,9 +219,6 @@ impl Window {
 
     /// How large the next fragment may be, or `None` until an acknowledgement arrives.
     pub fn allowance(&mut self, now: Instant) -> Option<usize> {
-        if planted!("bulk_without_window") {
-            return Some(MAX_BYTES);
-        }
         let (base, target) = (self.round_trip(), self.target());
         if self.in_flight == 0 {
             let halvings = scaled(1, now.since(self.last_data), IDLE + base * 2).min(16);

@@ -23,7 +23,6 @@ use core::time::Duration;
 use polyfs_schema::condition::{Condition, Fitness, PeerReport, Resource};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{FAST_RATE, STALLED_DISK};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use self::gauge::{Gauge, WINDOW};
@@ -223,7 +222,7 @@ impl Detector {
         // A queue keeps the link busy, and a wait for a retransmission leaves it idle. Losses also lower the measured rate.
         let is_full = slow_rate.is_some_and(|rate| {
             let capacity = u128::from(rate) * span.as_millis() / 1000;
-            u128::from(bytes) * 2 > capacity || planted!("loss_counts_as_queue")
+            u128::from(bytes) * 2 > capacity
         });
         self.is_uplink_slow = slow_rate.is_some();
         self.uplink_filled = is_full.then_some(now).or(self.uplink_filled);
@@ -234,7 +233,7 @@ impl Detector {
         let (age, now) = (now.since(wait.start), self.clock.at(now));
         // A slow uplink or a shortage of CPU time causes such waits too.
         let is_explained = self.is_uplink_slow || self.timers.longest(now) >= TIMER_LATE;
-        if !is_explained && !planted!("retransmissions_ignored") {
+        if !is_explained {
             let took = wait.end.since(wait.start);
             self.links.note_retransmission(now - age, peer, took);
         }
@@ -297,7 +296,7 @@ impl Detector {
     pub fn probe_ended(&mut self, now: Instant, peer: NodeId, report: Option<PeerReport>) {
         let now = self.clock.at(now);
         let is_full = self.uplink_filled == Some(self.transfer_noted);
-        let load = if is_full && !planted!("bursts_count_as_loss") {
+        let load = if is_full {
             Load::Full
         } else if now < self.loaded_until || report.is_some_and(|it| it.is_loaded) {
             Load::Bulk
@@ -339,13 +338,12 @@ impl Detector {
             .max(executor)
             .max(distance);
         let has_queued = self.uplink_filled.is_some_and(|at| now.since(at) < WINDOW);
-        report.delays_links = timers >= RESPONSE_LATE
-            || self.links.are_mostly_late(now)
-            || has_queued && !planted!("full_uplink_blames_peers");
+        report.delays_links =
+            timers >= RESPONSE_LATE || self.links.are_mostly_late(now) || has_queued;
         report.is_busy = self.is_busy(now);
         report.is_loaded = now < self.loaded_until;
         // Its delay may have ended only because its leaders have left. They would then go in a circle.
-        if self.condition.fitness != Fitness::Healthy && !planted!("outlier_forgotten") {
+        if self.condition.fitness != Fitness::Healthy {
             let figure = match self.condition.resource == Resource::Disk {
                 true => &mut report.disk,
                 false => &mut report.response,
@@ -439,5 +437,5 @@ impl Detector {
 fn outruns_stall(peer: &PeerReport, wait: Duration) -> bool {
     let usual = peer.disk.saturating_mul(OUTLIER_RATIO).min(COMMON_STALL);
     let limit = peer.disk_now.saturating_mul(OUTLIER_RATIO).max(usual);
-    wait >= STALLED_DISK && (wait >= limit || planted!("stall_ignores_peers"))
+    wait >= STALLED_DISK && wait >= limit
 }

@@ -11,7 +11,6 @@ use core::time::Duration;
 
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{EXITED_LEADER_LEASE, RAFT_ELECTION_MAX};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::ids::Vote;
@@ -84,7 +83,7 @@ impl Failover {
     /// Whether a closed connection calls for a failover. `hosts_candidate` is true if it led to the candidate of `vote`.
     #[must_use]
     pub fn is_needed(vote: Vote, hosts_candidate: bool) -> bool {
-        vote.is_committed && hosts_candidate && !planted!("leader_exit_ignored")
+        vote.is_committed && hosts_candidate
     }
 
     /// Begins the attempt of `replica`, which follows the candidate of `vote`.

@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::limits::{FAST_RATE, RAFT_HEARTBEAT};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// An append with fewer payload bytes always goes directly.
@@ -168,9 +167,13 @@ pub struct Follower {
 }
 
 impl Follower {
-    fn position(&self) -> (bool, bool, Option<WriterMatch>, u64) {
-        let writer = (!planted!("writer_forwards")).then_some(self.writer);
-        (!self.can_forward, !self.is_voter, writer, self.distance)
+    fn position(&self) -> (bool, bool, WriterMatch, u64) {
+        (
+            !self.can_forward,
+            !self.is_voter,
+            self.writer,
+            self.distance,
+        )
     }
 }
 
@@ -192,8 +195,8 @@ pub fn route(followers: &[Follower], target: &Follower, last: u64) -> Route {
         followers
             .iter()
             .filter(|peer| peer.can_forward && peer.id != target.id)
-            .filter(|peer| peer.is_voter || !target.is_voter || planted!("voter_waits_for_a_copy"))
-            .filter(|peer| peer.writer <= target.writer || planted!("writer_forwards"))
+            .filter(|peer| peer.is_voter || !target.is_voter)
+            .filter(|peer| peer.writer <= target.writer)
     };
     // A peer that is catching up would delay the target.
     let predecessor = peers()
@@ -225,7 +228,7 @@ pub fn route_fast(
     let ahead = followers
         .iter()
         .filter(|peer| peer.position() < target.position());
-    let is_needed = needed > 1 && ahead.count() < needed && !planted!("quorum_waits_for_a_hop");
+    let is_needed = needed > 1 && ahead.count() < needed;
     if is_needed || lag(target.id) >= LAG_MAX {
         return Route::Direct;
     }

@@ -7,7 +7,6 @@
 use alloc::collections::BTreeMap;
 
 use polyfs_schema::ids::ClusterId;
-use polyfs_schema::planted;
 use polyfs_schema::stored::Stored;
 use serde::{Deserialize, Serialize};
 
@@ -173,9 +172,6 @@ impl History {
 
     /// Compares a peer with the replica that has this history.
     pub(crate) fn conflict(&self, local: Local, peer: &Announcement) -> Option<Conflict> {
-        if planted!("histories_not_compared") {
-            return None;
-        }
         // A deposed leader, or a candidate that is behind, may lack committed entries: Raft refuses those.
         let (tip, raft_accepts) = match peer.role {
             Role::Leader { term } => (LogId::new(term, u64::MAX), term >= local.term),

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::planted;
 use polyfs_schema::stale::AppliedPosition;
 
 /// The reports kept of each voter: the latest, and the oldest, which a replica that always lags reaches first.
@@ -41,11 +40,12 @@ impl LogEnds {
 
     /// A time before which only applied entries were committed.
     pub fn horizon(&mut self, applied: &AppliedPosition) -> Option<Duration> {
-        let is_applied =
-            |it: &Report| it.end <= applied.index || planted!("horizon_ignores_log_end");
+        let is_applied = |it: &Report| it.end <= applied.index;
         let confirmed = |voter: ReplicaId| {
-            let is_own = |it: &Report| it.voter == voter || planted!("horizon_without_quorum");
-            let reports = self.0.iter().filter(|it| is_own(it) && is_applied(it));
+            let reports = self
+                .0
+                .iter()
+                .filter(|it| it.voter == voter && is_applied(it));
             reports.map(|it| it.asked).max()
         };
         let horizon = applied.quorum(confirmed)?;

@@ -21,7 +21,6 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{
     RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, UNPACED_REPLICAS_MAX,
 };
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::ids::LogId;
@@ -89,7 +88,7 @@ impl Activity {
 /// Whether a leader may quiesce without its unreachable members, of which `absent_voters` vote.
 #[must_use]
 pub fn may_quiesce_without(absent_voters: usize, voters: usize) -> bool {
-    absent_voters * 2 < voters && (absent_voters == 0 || !planted!("absent_member_keeps_awake"))
+    absent_voters * 2 < voters
 }
 
 /// A replica's Raft state.
@@ -238,7 +237,7 @@ impl<L: Copy + Eq> Quiescence<L> {
     /// Whether the node has too many replicas to wake them at once.
     #[must_use]
     pub fn is_paced(&self) -> bool {
-        self.replicas > UNPACED_REPLICAS_MAX && !planted!("wakeups_unpaced")
+        self.replicas > UNPACED_REPLICAS_MAX
     }
 
     /// Whether too many replicas are awake.
@@ -262,9 +261,7 @@ impl<L: Copy + Eq> Quiescence<L> {
     /// Whether enough replicas are awake for their timers to matter.
     #[must_use]
     pub fn can_shed_load(&self) -> bool {
-        self.is_paced()
-            && self.replicas > self.quiescent + FEW_AWAKE
-            && !planted!("load_never_shed")
+        self.is_paced() && self.replicas > self.quiescent + FEW_AWAKE
     }
 
     /// Records how late a timer has fired.

@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// A connection is stalled if nothing that it sent was answered for this long, plus two round trips.
@@ -262,8 +261,7 @@ impl Route {
     pub fn handle_input(&mut self, now: Instant, mut paths: Paths, input: Input) -> Vec<Action> {
         self.now = now;
         // A node's failure detector moves its leaders away from such a link. A mount has only the relay.
-        paths.is_stalled |=
-            paths.is_losing_packets && !self.is_node && !planted!("mount_bears_loss");
+        paths.is_stalled |= paths.is_losing_packets && !self.is_node;
         self.observe(paths);
         let mut actions = Vec::new();
         self.record(input, &mut actions);
@@ -394,7 +392,7 @@ impl Route {
         probation.slowest = probation.slowest.max(took);
         let is_even = probation.slowest <= probation.fastest * 2 + ECHO_SPREAD_MAX;
         self.is_lossy |= !is_even;
-        is_even || self.paths.is_stalled || planted!("lossy_path_passes")
+        is_even || self.paths.is_stalled
     }
 
     fn note_unreachable(&mut self, through: Option<NodeId>) {

@@ -5,7 +5,6 @@
 use core::time::Duration;
 
 use polyfs_schema::limits::FAST_RATE;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// The least time that one sample covers. A pause of this length discards the sample.
@@ -57,7 +56,7 @@ impl SaturationMeter {
         let rate = u128::from(sample.bytes) * 1_000_000 / sample.transmitting.as_micros().max(1);
         let rate = u64::try_from(rate).unwrap_or(u64::MAX);
         // A lower rate may be that of one slow receiver.
-        let (percent, rate_min) = match known.is_some() && !planted!("forwarding_flaps") {
+        let (percent, rate_min) = match known.is_some() {
             true => (STAY_PERCENT, FAST_RATE / 2),
             false => (ENTER_PERCENT, FAST_RATE),
         };

@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::planted;
 use polyfs_schema::stale::AppliedPosition;
 
 /// A reader that has missed more entries must examine every replica.
@@ -78,7 +77,7 @@ impl Sleepers {
                 .into_iter()
                 .for_each(|it| withdraw(it.1));
         };
-        for group in woken.iter().filter(|_| !planted!("woken_voter_trusted")) {
+        for group in woken {
             self.replicas.get_mut(group).map(withdraw);
         }
     }

@@ -9,7 +9,6 @@ pub use polyfs_schema::limits::FAST_RATE;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// The sending time that one sample covers. A pause of this length discards the sample.
@@ -59,7 +58,7 @@ impl UplinkMeter {
         }
         self.sample.elapsed += gap.min(GAP_MAX);
         self.sample.bytes += bytes;
-        if is_congested || planted!("idle_uplink_counts_as_slow") {
+        if is_congested {
             self.sample.congested_bytes += bytes;
             self.sample.congested_nodes.extend(by);
         }

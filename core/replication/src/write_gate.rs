@@ -10,7 +10,6 @@ use core::time::Duration;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// Short writes never wait while their volume has at most this much of them uncommitted.
@@ -125,10 +124,8 @@ impl<T> WriteGate<T> {
     pub fn pop(&mut self, now: Instant) -> Option<T> {
         self.poll_timeout().filter(|at| *at <= now)?;
         let (write, request) = self.waiting.pop_front()?;
-        if !planted!("bulk_writes_take_no_turns") {
-            self.move_back(|it| it.ino == write.ino);
-            self.move_back(|it| it.volume == write.volume);
-        }
+        self.move_back(|it| it.ino == write.ino);
+        self.move_back(|it| it.volume == write.volume);
         Some(request)
     }
 
@@ -198,7 +195,6 @@ impl<T> WriteGate<T> {
         // Twice, because a write also waits for the syncs in progress, and so that the window can grow.
         let window = u128::from(rate) * (delay + self.overhead * 2).as_micros() / 1_000_000;
         u128::from(self.bulk_bytes()) < window.max(u128::from(bytes_min))
-            || planted!("bulk_writes_unpaced")
     }
 }
 

@@ -10,7 +10,6 @@ use crate::attr::Attr;
 use crate::codec;
 use crate::ids::ClusterId;
 use crate::limits::CHUNK_BYTES;
-use crate::planted;
 use crate::snapshot::Era;
 use bytes::Bytes;
 
@@ -51,19 +50,11 @@ impl FileVersion {
     pub fn new(cluster: ClusterId, snapshot: Option<Era>, attr: &Attr, content: u64) -> Self {
         let components = (
             cluster,
-            snapshot.filter(|_| !planted!("disk_cache_ignores_snapshot")),
+            snapshot,
             attr.ino,
             content,
-            if planted!("disk_cache_ignores_fence") {
-                0
-            } else {
-                attr.fence.0
-            },
-            if planted!("disk_cache_ignores_ctime") {
-                attr.btime
-            } else {
-                attr.ctime
-            },
+            attr.fence.0,
+            attr.ctime,
             attr.size,
         );
         Self {
@@ -164,8 +155,7 @@ impl CacheRange {
         let (start, end) = (first * PAGE_BYTES, self.chunk_len.min(last * PAGE_BYTES));
         let pages = read(TABLE_BYTES + start..TABLE_BYTES + end)
             .filter(|pages| pages.len() == end - start)?;
-        let is_intact =
-            stored == self.checksums(first, &pages) || planted!("disk_cache_unverified");
+        let is_intact = stored == self.checksums(first, &pages);
         is_intact.then(|| pages.slice(self.start - start..self.end - start))
     }
 

@@ -249,7 +249,7 @@ impl LeaderReport {
     /// all the state that it inherits.
     #[must_use]
     pub fn is_near(&self, matched: u64) -> bool {
-        let holds_any = matched > 0 || planted!("blank_learner_promoted");
+        let holds_any = matched > 0;
         holds_any && matched + CATCH_UP_ENTRIES >= self.last_log
             || planted!("learner_promoted_behind")
     }

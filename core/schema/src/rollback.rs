@@ -12,7 +12,6 @@ use super::ids::{GroupId, NodeId, ReplicaId};
 use super::messages::HealthReason;
 use super::stored::Stored;
 use crate::codec::DecodeError;
-use crate::planted;
 
 const RUNS_MAX: usize = 64;
 
@@ -82,9 +81,6 @@ impl Ledger {
 
     /// Whether this node, whose log ends at `sequence`, has lost a position that it once reported.
     pub fn has_lost(&self, seen: LogPosition, sequence: u64) -> bool {
-        if planted!("rollback_unnoticed") {
-            return false;
-        }
         match self.runs.iter().position(|it| it.run == seen.run) {
             Some(at) => {
                 seen.sequence > self.runs.get(at + 1).map_or(sequence, |next| next.sequence)

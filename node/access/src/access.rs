@@ -32,7 +32,6 @@ use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::planted;
 use polyfs_schema::request::Request;
 use polyfs_schema::time::Instant;
 
@@ -325,9 +324,6 @@ impl<R: Runtime> Access<R> {
             };
             let first = std::future::poll_fn(|context| poll_attempts(&mut attempts, context));
             let response = R::Async::timeout(wait.min(left), first).await.ok();
-            if planted!("late_master_response_dropped") {
-                attempts.clear();
-            }
             let Some((asked, reply)) = response.or(target.map(|node| (node, None))) else {
                 continue;
             };

@@ -20,7 +20,6 @@ use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_replication::route::Input;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Levels;
-use polyfs_schema::planted;
 use polyfs_schema::security::SecurityReport;
 use polyfs_schema::time::Instant;
 
@@ -152,8 +151,7 @@ impl<R: Runtime> Links<R> {
 
     /// Closes all connections for good if `other` was recovered from this cluster; returns whether it was.
     pub fn fence_if_superseded(&self, other: ClusterId) -> bool {
-        let is_superseded = polyfs_schema::recovery::supersedes(other, self.cluster())
-            && !planted!("old_members_unfenced");
+        let is_superseded = polyfs_schema::recovery::supersedes(other, self.cluster());
         if is_superseded && self.inner.successor.set(other).is_ok() {
             tracing::warn!(successor = %other, "cluster was rebuilt by `polyfs recover`; disconnecting. Mounts must be unmounted and mounted again");
             self.stop();

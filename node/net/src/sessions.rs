@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, SessionId};
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 
 pub use crate::compat::Way;
 use crate::conn::{Conn, Peer};
@@ -61,7 +60,7 @@ impl Sessions {
             Some(Route::Local(_)) => true,
             None => false,
         };
-        if is_supported && !planted!("leader_change_unannounced") {
+        if is_supported {
             self.tell(session, from, Message::LeaderChanged { session });
         }
     }

@@ -7,7 +7,6 @@
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::planted;
 
 use super::types::{LogId, Vote};
 
@@ -37,7 +36,6 @@ impl Acknowledged {
 /// overwrites its own log.
 pub(super) fn has_lost_acknowledged(missing: LogId, acknowledged: Option<LogId>) -> bool {
     acknowledged.is_some_and(|acknowledged| missing <= acknowledged)
-        && !planted!("lost_promise_kept_quiet")
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_replication::allowance::{Allowance, YIELD_TIME};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::RAFT_ELECTION_MAX;
-use polyfs_schema::planted;
 
 use super::wakeups::Wakeups;
 
@@ -138,7 +137,7 @@ impl<R: Runtime> CampaignDelay<R> {
     pub(super) fn is_yielding(&self) -> bool {
         let delay = self.delay.lock();
         let lasts = |delay: &Delay<R>| Moment::<R>::now() < delay.until;
-        delay.as_ref().is_some_and(lasts) && !planted!("turns_ignored")
+        delay.as_ref().is_some_and(lasts)
     }
 
     /// Counts a voter's pre-vote for `me`, unless `me` gives up. Of two candidates that have granted each other's, the higher
@@ -146,7 +145,7 @@ impl<R: Runtime> CampaignDelay<R> {
     pub(super) fn accept_pre_vote(&self, me: ReplicaId, voter: ReplicaId) -> bool {
         let (mut supporters, now) = (self.supporters.lock(), Moment::<R>::now());
         let to = self.delay.lock().as_ref().and_then(|delay| delay.to);
-        if to > Some(me) && self.is_yielding() && !planted!("crossing_campaigns_go_on") {
+        if to > Some(me) && self.is_yielding() {
             return false;
         }
         supporters.retain(|(_, until)| now < *until);

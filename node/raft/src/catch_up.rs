@@ -15,7 +15,6 @@ use polyfs_schema::catch_up::{
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
@@ -142,8 +141,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
     ) -> Result<(StagedDifference, bool), StoreError> {
         let (shared, group, record) = (&self.state.shared, self.state.group, self.state.record());
         for old in shared.differences()?.iter().filter(|it| it.group == group) {
-            if is_current(old, &record) && old.places == places && !planted!("difference_restarted")
-            {
+            if is_current(old, &record) && old.places == places {
                 return Ok((*old, false));
             }
             shared.discard(old)?;
@@ -191,7 +189,6 @@ impl<R: Runtime> DifferenceReceiver<R> {
                 };
                 (holding, self.state.read(polyfs_region::level).ok())
             }
-            None if planted!("missed_child_copied") => return Ok(None),
             None => {
                 let Some(mut remnant) = shared.isolate_remnant(space, places)? else {
                     return Ok(None);
@@ -210,11 +207,8 @@ impl<R: Runtime> DifferenceReceiver<R> {
         let Some((space, places)) = self.progress.lock().blocked else {
             return;
         };
-        let is_in_range = |it: &Remnant| {
-            it.region.space == space
-                && it.region.places.overlap(places).is_some()
-                && !planted!("remnant_blocks_rebuild")
-        };
+        let is_in_range =
+            |it: &Remnant| it.region.space == space && it.region.places.overlap(places).is_some();
         if let Err(error) = self.state.shared.release_remnants(&is_in_range).await {
             self.state.log.health().node_failed(&error);
         }

@@ -24,11 +24,6 @@ fn millis(span: Duration) -> u64 {
 /// If a setting violates P2.
 #[must_use]
 pub fn config() -> Arc<Config> {
-    let append_entries_max = if planted!("appends_of_any_length") {
-        4096
-    } else {
-        APPEND_ENTRIES_MAX
-    };
     let config = Config {
         cluster_name: "polyfs".into(),
         heartbeat_interval: millis(limits::RAFT_HEARTBEAT),
@@ -47,8 +42,8 @@ pub fn config() -> Arc<Config> {
         max_payload_entries: 256,
         // Unused statistics, which take 150 KB per replica by default.
         log_stage_capacity: Some(1),
-        api_batch_capacity: append_entries_max,
-        max_append_entries: Some(append_entries_max),
+        api_batch_capacity: APPEND_ENTRIES_MAX,
+        max_append_entries: Some(APPEND_ENTRIES_MAX),
         ..Config::default()
     };
     let config = config

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::limits::RAFT_ELECTION_MAX;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// A position in the sequence of a replica's heartbeats and reads.
@@ -74,7 +73,6 @@ impl Confirmations {
     pub(super) fn is_provisional(&self, read: Stamp) -> bool {
         let latest = self.0.lock().provisional;
         latest.is_some_and(|at| read.at < at + RAFT_ELECTION_MAX)
-            && !planted!("provisional_acks_confirm_reads")
     }
 
     /// Waits until a majority of each set of voters has confirmed the leader of `term` since `read`.

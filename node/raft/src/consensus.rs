@@ -19,7 +19,6 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_replication::sleepers::WakeJournal;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::planted;
 
 use super::config::{config, config_to_resume};
 use super::log::GroupLog;
@@ -187,7 +186,7 @@ impl<R: Runtime> Consensus<R> {
 
     /// Recreates a hibernated instance. If that fails, the replica stops, as when a running instance fails.
     pub(super) async fn resume(&self) {
-        if !self.is_shelved() || planted!("shelved_for_ever") {
+        if !self.is_shelved() {
             return;
         }
         let _turn = self.turn.lock().await;

@@ -12,7 +12,6 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime, Instant as _};
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::planted;
 
 use crate::inbound::may_acknowledge;
 use crate::raft_state::read_state;
@@ -31,7 +30,7 @@ pub(crate) async fn append<R: Runtime>(
     let (vote, arrived) = (request.vote, <R::Async as AsyncRuntime>::Instant::now());
     let (is_heartbeat, named) = (request.entries.is_empty(), request.prev_log_id);
     let mut appending = std::pin::pin!(raft.append_entries(request));
-    if !is_heartbeat || planted!("heartbeats_wait_for_disk") {
+    if !is_heartbeat {
         return appending.await;
     }
     if let Ok(response) = R::Async::timeout(DISK_WAIT, &mut appending).await {

@@ -5,7 +5,6 @@ use openraft::raft::AppendEntriesRequest;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{RaftCall, RaftReply, Refused};
-use polyfs_schema::planted;
 
 use crate::catch_up::{DifferenceReceiver, Raft};
 use crate::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, SnapshotReceiver};
@@ -96,7 +95,7 @@ impl<R: Runtime> Inbound<R> {
     /// followers' progress. If its log is empty, openraft has no entry to probe with, so it offers each a snapshot and
     /// commits nothing meanwhile.
     fn has_applied(&self, meta: &SnapshotMeta) -> bool {
-        self.state.record().applied >= meta.last_log_id && !planted!("snapshot_for_who_has_it")
+        self.state.record().applied >= meta.last_log_id
     }
 
     /// A snapshot of a prefix of the log only advances the commit index (Raft, section 7). Installing it would set back
@@ -107,7 +106,7 @@ impl<R: Runtime> Inbound<R> {
         last: Option<LogId>,
     ) -> Result<(), Refused> {
         let logged = raft.metrics().borrow_watched().last_log_index;
-        if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
+        if logged > last.map(|id| id.index()) {
             let commit = AppendEntriesRequest {
                 vote,
                 prev_log_id: last,

@@ -12,7 +12,6 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::Inode;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
@@ -247,7 +246,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         let key = chunk_key(chunk);
         self.change(&key, |state| {
             // Reads take a written chunk without a page map for lost. Replicas of earlier releases create none here.
-            if self.is_stamped && !planted!("zeroing_creates_no_chunk") {
+            if self.is_stamped {
                 state.write_small(&key, 0, &[])?;
             }
             state.zero(&key, u64::from(offset), length(len))

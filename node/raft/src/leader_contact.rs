@@ -8,7 +8,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_net::replica::LogId;
 use polyfs_schema::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// One replica's record of its contact with leaders.
@@ -73,7 +72,7 @@ impl LeaderContact {
     /// When a leader last announced its commit index, unless that is above `applied`.
     pub(super) fn caught_up_at(&self, applied: u64) -> Option<Instant> {
         let (commit, at) = self.0.lock().announced?;
-        (applied >= commit || planted!("horizon_ignores_lag")).then_some(at)
+        (applied >= commit).then_some(at)
     }
 
     /// Returns whether the lease of the leader of `term` may end now. If so, [`Self::lease_resumed`] guards that term.
@@ -93,7 +92,6 @@ impl LeaderContact {
     pub(super) fn lease_resumed(&self, now: Instant) -> bool {
         let heard = self.0.lock().waived.and_then(|(_, heard)| heard);
         heard.is_some_and(|at| now.since(at) < RAFT_ELECTION_MIN)
-            && !planted!("waived_lease_never_resumes")
     }
 
     /// Records that this replica is about to send a message as the leader of `term`.
@@ -112,7 +110,7 @@ impl LeaderContact {
     /// Whether it has transferred `term`. After a hibernation Raft would forget that, and take its followers' responses
     /// for leases again.
     pub(super) fn has_transferred(&self, term: u64) -> bool {
-        self.0.lock().transferred == Some(term) && !planted!("quiet_after_handover")
+        self.0.lock().transferred == Some(term)
     }
 
     /// Whether the process of the leader of `term` has seemed to exit.
@@ -140,11 +138,7 @@ impl LeaderContact {
         if term > known.led {
             // Without any contact since its start it claims no time: mounts have yet to find this node again.
             let own = known.contact.unwrap_or(now);
-            let since = if planted!("voters_silence_ignored") {
-                own
-            } else {
-                own.max(now - silence)
-            };
+            let since = own.max(now - silence);
             known.candidacy = known.candidacy.max(Some((term, since)));
         }
     }

@@ -141,7 +141,6 @@ impl<R: Runtime> GroupLog<R> {
         let log_state = self.shared.log_state();
         let staged = log_state.staged_entries.get(&self.group);
         // A vote overtakes entries that wait for space, so even a leader may have staged ones of an earlier term.
-        let staged = staged.filter(|_| term == u64::MAX || !planted!("term_start_ignores_staged"));
         let last = staged
             .and_then(|all| all.values().rfind(|it| it.term < term))
             .map(|it| (it.term, it.index))

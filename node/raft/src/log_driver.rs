@@ -38,7 +38,6 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_replication::detector::DiskWork;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::extents::{DataFiles, Pin};
@@ -492,7 +491,7 @@ impl<R: Runtime> LogState<R> {
     }
 
     fn is_full(&self) -> bool {
-        self.index.pressure() == Pressure::Full && !planted!("full_log_ends_replica")
+        self.index.pressure() == Pressure::Full
     }
 
     fn refuses_entries(&self) -> bool {

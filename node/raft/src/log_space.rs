@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 
 use crate::log_driver::SharedLog;
 
@@ -25,7 +24,7 @@ pub fn is_mostly_overwritten<R: Runtime>(log: &SharedLog<R>, group: GroupId, fro
         all += u64::from(extent.bytes);
         dead += log.data().kept_by(extent);
         is_overwritten = 2 * dead >= all && dead * step as u64 >= OVERWRITTEN_BYTES_MIN;
-        if is_overwritten && from <= 1 && !planted!("old_entries_hide_overwrites") {
+        if is_overwritten && from <= 1 {
             break;
         }
     }

@@ -11,6 +11,7 @@ use polyfs_master::state::{MasterState, Piece, StateVersions, Writes};
 use polyfs_region::leader::port::{Input, Output, Token};
 use polyfs_region::leader::{Config, Leader};
 use polyfs_region::split::{self, Pieces};
+use polyfs_schema::codec;
 use polyfs_schema::command::LoggedCommand;
 use polyfs_schema::ids::{GroupId, SessionId};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
@@ -21,7 +22,6 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::split::Split;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::{Instant, Now};
-use polyfs_schema::{codec, planted};
 
 use crate::leading::Leading;
 use crate::machine::Machine;
@@ -181,7 +181,7 @@ impl Machine for Master {
 }
 
 fn is_current(cached: LogId, applied: LogId) -> bool {
-    cached == applied || planted!("stale_master_state_reused")
+    cached == applied
 }
 
 /// Stores the changes of an entry of group 0, and encodes its reply.

@@ -40,7 +40,6 @@ use polyfs_replication::ballot::{Grant, Round};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
-use polyfs_schema::planted;
 
 use self::append_stream::AppendStream;
 pub use self::backlog::Backlogs;
@@ -196,7 +195,7 @@ const DISK_STALLED: &str = "disk stalled or full; giving up leadership";
 /// Whether a leader must stop sending (P2). Any message renews its followers' leases, and the group can commit without
 /// its disk, so a leader with a stalled disk would never be replaced otherwise.
 fn must_stop_sending<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
-    log.stands_still(group) && !planted!("heartbeats_without_disk")
+    log.stands_still(group)
 }
 
 pub(super) fn unreachable_because<R: Runtime>(why: &str) -> Unreachable<Config<R>> {
@@ -501,9 +500,6 @@ impl<R: Runtime> Network<R> {
 /// s after it sees a longer log, so that the other replica can win. That is needless: pre-votes are harmless, and the
 /// longer log may be that of the failed leader.
 fn reported_last(voter: Option<LogId>, candidate: Option<LogId>) -> Option<LogId> {
-    if planted!("longer_log_awaited") {
-        return voter;
-    }
     voter.min(candidate)
 }
 
@@ -627,7 +623,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
                 // A heartbeat is not worth a stream.
                 let item = self.send_heartbeat(request).await;
                 // openraft logs an error if it cannot pass a response to its core.
-                if self.core.strong_count() == 0 && !planted!("heartbeat_outlives_replica") {
+                if self.core.strong_count() == 0 {
                     return Err(unreachable_rpc::<R>("the replica has stopped"));
                 }
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
@@ -700,9 +696,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
     ) -> Result<TransferLeaderResponse<Config<R>>, RPCError<Config<R>>> {
         self.leader_contact
             .transfers(request.from_leader().leader_id.term);
-        if !planted!("heir_kept_waiting") {
-            self.followers.lock().transferred = Some(*request.from_leader());
-        }
+        self.followers.lock().transferred = Some(*request.from_leader());
         let body = RaftCall::Transfer {
             from: *request.from_leader(),
             to: *request.to_node_id(),

@@ -26,7 +26,6 @@ use polyfs_replication::quiescence::{
 use polyfs_replication::sleepers::WakeJournal;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::consensus::Raft;
@@ -391,7 +390,7 @@ impl<R: Runtime> Replica<R> {
         let status = self.status(&self.metrics().borrow_watched());
         if status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
             self.stop_timers(|node| node.follow(self.group(), last, leader));
-        } else if !planted!("quiescent_commit_unknown") {
+        } else {
             self.learn_commit(last);
         }
     }
@@ -513,9 +512,7 @@ impl<R: Runtime> Replica<R> {
     /// Starts an election at once if it is parked, because a client waits for its group.
     pub fn campaign_if_parked(&self) {
         self.campaign_delay.permit();
-        if self.need_to_wake(WakeReason::Election) == Need::Ready
-            && !planted!("request_waits_its_turn")
-        {
+        if self.need_to_wake(WakeReason::Election) == Need::Ready {
             self.wake_for(WakeReason::Election);
         }
     }

@@ -14,7 +14,6 @@ use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 use polyfs_store::extents::{PageMap, page_checksum};
 use polyfs_store::state::StoreError;
 
@@ -152,9 +151,7 @@ impl<'a, R: Runtime> Repairer<'a, R> {
                 lacking |= matches!(reply, Reply::Refused(Refused::PayloadUnavailable));
                 continue;
             };
-            if applied < since && !planted!("repaired_from_lagging_peer")
-                || !self.reaches(applied).await
-            {
+            if applied < since || !self.reaches(applied).await {
                 break;
             }
             let _turn = state.shared.turn().await;

@@ -193,7 +193,7 @@ impl<R: Runtime> Replica<R> {
         ));
         // The leases that the previous process granted run out while the store is being read.
         let settled = context.started + RAFT_ELECTION_MAX;
-        if !is_new && !planted!("campaigns_at_start") {
+        if !is_new {
             // Otherwise it would campaign before the followers that still honour its lease, and a node that fails at
             // each start would always lead.
             campaign_delay.delay_by(settled.since(context.runtime.now().mono));
@@ -418,8 +418,7 @@ impl<R: Runtime> Replica<R> {
     /// Whether its state may serve reads: nothing suggests that it was rolled back or has diverged.
     pub fn is_trusted(&self) -> bool {
         let agrees = self.fork_guard().is_verified() || self.is_leader();
-        (agrees && !self.is_broken() && !self.is_held_back())
-            || polyfs_schema::planted!("suspect_replica_reads")
+        agrees && !self.is_broken() && !self.is_held_back()
     }
 
     /// How long ago its applied state is known to have had every committed entry (P20). A quiescent leader gets no
@@ -504,7 +503,7 @@ impl<R: Runtime> Replica<R> {
         }
         let raft = self.resumed_raft().await;
         let asked = self.witness.reported();
-        let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
+        let in_doubt = self.hold.is_on();
         let answered = match call {
             RaftCall::Vote(ask) | RaftCall::PreVote(ask)
                 if self.runtime.now().mono < self.no_votes_before && !ask.transfer =>

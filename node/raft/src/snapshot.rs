@@ -15,8 +15,6 @@ use polyfs_net::wire::SnapshotPiece;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
-use polyfs_schema::planted;
-use polyfs_schema::records::key::Kind;
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
@@ -121,7 +119,7 @@ fn fit(pairs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
     let mut bytes = 0;
     let mut fits = |(key, value): &(Vec<u8>, Vec<u8>)| {
         bytes += key.len() + value.len();
-        bytes <= PAIR_BYTES_MAX || planted!("snapshot_piece_too_big")
+        bytes <= PAIR_BYTES_MAX
     };
     let count = pairs.iter().take_while(|pair| fits(pair)).count();
     pairs.truncate(count.max(1));
@@ -183,9 +181,6 @@ impl Cursor {
                 break;
             };
             self.from = after(&key);
-            if planted!("old_pages_not_sent") && key[0] == Kind::OldChunk as u8 {
-                continue;
-            }
             let map = view.chunk_map(holding.lineage, &key)?;
             let before = chunks.len();
             for piece in map.iter().flat_map(|map| map.pieces()) {
@@ -200,7 +195,7 @@ impl Cursor {
                 bytes += len;
             }
             // The chunk exists and is all zeros. If the receiver lacked it, a read would report data loss.
-            if chunks.len() == before && !planted!("empty_chunks_not_sent") {
+            if chunks.len() == before {
                 chunks.push((key.into(), 0, 0));
                 bytes += PAGE_BYTES;
             }
@@ -376,10 +371,8 @@ impl<R: Runtime> SnapshotReceiver<R> {
     /// Takes the snapshot, if it is complete.
     pub(super) async fn end(&self, meta: SnapshotMeta, pieces: u64) -> Option<SnapshotOf<R>> {
         let mut staging = self.staging.lock().await;
-        let staged = staging.take_if(|staging| {
-            let whole = staging.pieces == pieces || planted!("part_of_a_snapshot_installed");
-            staging.last == meta.last_log_id && whole
-        })?;
+        let staged = staging
+            .take_if(|staging| staging.last == meta.last_log_id && staging.pieces == pieces)?;
         self.received.store(0, Ordering::Relaxed);
         *self.disk_full_at.lock() = None;
         Some(SnapshotOf::<R> {

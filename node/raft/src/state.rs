@@ -38,7 +38,6 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{Kv, KvError};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
@@ -294,8 +293,7 @@ impl<R: Runtime> SharedState<R> {
         if level == SpaceLevel::Reserve {
             // Set before the refill, which may wait for a checkpoint: writes accepted meanwhile would have to fit the
             // reserve, unless the data files have space for them.
-            let full =
-                (was_full || !self.inner.db.can_refill_reserve()?) && !planted!("reserve_ignored");
+            let full = was_full || !self.inner.db.can_refill_reserve()?;
             self.inner.reserve_only.store(full, Ordering::Release);
             let db = self.inner.db.clone();
             let filled = self.inner.runtime.blocking(Lane::Checkpoint, move || {
@@ -304,8 +302,7 @@ impl<R: Runtime> SharedState<R> {
             });
             level = filled.await?;
         }
-        let full =
-            (level == SpaceLevel::Reserve || self.room().free == 0) && !planted!("reserve_ignored");
+        let full = level == SpaceLevel::Reserve || self.room().free == 0;
         self.inner.reserve_only.store(full, Ordering::Release);
         self.inner.stays_full.store(full, Ordering::Release);
         if full && !was_full && self.inner.db.is_database_disk_full() {
@@ -627,7 +624,7 @@ impl<R: Runtime> GroupState<R> {
 
     /// Whether it failed to open because the disk is full.
     pub(super) fn lacks_space(&self) -> bool {
-        self.lacks_space.load(Ordering::Acquire) && !planted!("full_disk_prevents_start")
+        self.lacks_space.load(Ordering::Acquire)
     }
 
     /// The replica was opened.

@@ -10,7 +10,6 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, Lineage, StoreId};
 use polyfs_schema::level::Levels;
-use polyfs_schema::planted;
 use polyfs_schema::rollback::Ledger;
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
@@ -359,7 +358,6 @@ fn end_of_last_run<D: Dir>(db: &StateDb<D>, log: &wal::Recovery<D>) -> Result<u6
     let stored = db.view()?.get_node(Ledger::NAME)?;
     let ledger = stored.as_deref().map(Ledger::decode).transpose()?;
     let boot = ledger.and_then(|it| it.boot());
-    let boot = boot.filter(|_| !planted!("failed_start_hides_rollback"));
     Ok(log.last_sequence_until(boot.unwrap_or(u64::MAX)))
 }
 
@@ -373,7 +371,7 @@ pub fn lost_batch<D: Dir>(
         .get_node(WATERMARK)?
         .and_then(|bytes| SyncedBatch::decode(&bytes));
     let watermark = SyncedBatch::read(dir).max(checkpointed);
-    Ok(watermark.filter(|it| it.is_missing_from(log) && !planted!("watermark_ignored")))
+    Ok(watermark.filter(|it| it.is_missing_from(log)))
 }
 
 /// Whether the log ends before its watermark. That is an error if no other voter can supply what is lost.
@@ -408,7 +406,7 @@ fn has_lost_tail<D: Dir>(
 
 /// Whether this start or a recent one may have lost the log's tail. Records the groups that lost earlier records.
 fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool, StoreOpenError> {
-    let before = !planted!("torn_tail_forgotten") && retired::is_torn(dir)?;
+    let before = retired::is_torn(dir)?;
     let Verdict::Corrupt { sequence, affected } = &report.verdict else {
         return Ok(before || report.verdict == Verdict::TornTail);
     };

@@ -8,7 +8,6 @@ use std::time::Duration;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::stale::TimelineRecord;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::{Instant, Timestamp};
@@ -41,7 +40,6 @@ pub struct Timeline {
 impl Timeline {
     pub(crate) fn load(stored: Option<&[u8]>, now: Instant) -> Self {
         let record: TimelineRecord = stored
-            .filter(|_| !planted!("horizons_forgotten"))
             .and_then(|bytes| TimelineRecord::from_stored(bytes).ok())
             .unwrap_or_default();
         let changes = record.files.values().chain(&record.bursts);
@@ -64,7 +62,7 @@ impl Timeline {
 
     /// Records changes of files with their ctimes, before readers can see them.
     pub(crate) fn note_files(&mut self, files: &[(Ino, Timestamp)], now: Instant) {
-        if files.is_empty() || planted!("file_changes_undated") {
+        if files.is_empty() {
             return;
         }
         let time = self.time(now);
@@ -185,9 +183,7 @@ impl Timeline {
     /// Whether a file has come to rest since the last save. A replay would date its change after every saved horizon.
     pub(crate) fn has_unsaved_proof(&self, now: Instant) -> bool {
         let is_at_rest = |changed: &Duration| *changed + AT_REST_AFTER <= self.time(now);
-        self.is_dirty()
-            && self.unsettled.values().any(is_at_rest)
-            && !planted!("proofs_wait_for_checkpoint")
+        self.is_dirty() && self.unsettled.values().any(is_at_rest)
     }
 
     /// Makes the next checkpoint save the record. Requires level 9.

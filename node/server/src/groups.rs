@@ -19,7 +19,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, Assertion, DataQuery, Refusal, Request, RequestBody, Space};
 use polyfs_schema::session_ends::{FenceReport, SessionSet};
 
@@ -45,8 +44,7 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
     // A joint change is over only when its end is committed. Until then a crash restores it, and the outgoing voters
     // are needed.
     let committed = metrics.committed_membership_config.membership();
-    let is_ending =
-        committed.get_joint_config().len() > 1 && !planted!("change_over_when_appended");
+    let is_ending = committed.get_joint_config().len() > 1;
     let membership = match is_ending {
         true => committed,
         false => metrics.membership_config.membership(),
@@ -300,9 +298,7 @@ impl<R: Runtime> Groups<R> {
     /// the replicas missing from this leader's report. A quiescent leader sends nothing, so its connections count
     /// instead.
     pub(crate) fn is_partitioned(&self, leader: &Replica<R>) -> bool {
-        !leader.hears_majority()
-            && !planted!("cut_off_leader_reports")
-            && self.reached_quorum(leader).is_none()
+        !leader.hears_majority() && self.reached_quorum(leader).is_none()
     }
 
     /// The reachable nodes of the other voters, if they form a quorum with this replica.
@@ -335,8 +331,7 @@ impl<R: Runtime> Groups<R> {
                     .is_some_and(|applied| applied.leader_id.term == metrics.current_term)
         };
         let read = rules_alone.then(|| replica.state().read(machines::master_state));
-        let is_of_before = matches!(read, Some(Ok(state)) if state.header.last_node < highest);
-        is_of_before && !planted!("old_self_reigns")
+        matches!(read, Some(Ok(state)) if state.header.last_node < highest)
     }
 
     pub(crate) fn first_replica_from(&self, first: GroupId) -> Option<Replica<R>> {

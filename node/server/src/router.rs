@@ -22,7 +22,6 @@ use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::pool::PoolList;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkState, DataOp, DataQuery, DataReply, Header, MetaOp, MetaQuery,
@@ -154,10 +153,7 @@ impl<R: Runtime> Router<R> {
             DataQuery::TailEnd { chunk, .. } => chunk.place(),
             _ => query.chunk_read()?.chunk.place(),
         };
-        if matches!(query, DataQuery::TailEnd { .. })
-            && !planted!("tail_awaits_dropped_pool")
-            && self.is_dropped(place).await
-        {
+        if matches!(query, DataQuery::TailEnd { .. }) && self.is_dropped(place).await {
             return Some(Bytes::new());
         }
         let body = |_| RequestBody::from(query.clone());
@@ -271,7 +267,7 @@ impl<R: Runtime> Router<R> {
         let mut eras = eras.to_vec();
         eras.retain(|era| chunks.iter().any(|it| it.volume() == era.volume));
         for chunk in chunks {
-            if self.is_dropped(chunk.place()).await && !planted!("garbage_of_dropped_pool_kept") {
+            if self.is_dropped(chunk.place()).await {
                 continue;
             }
             let line = self.line(Space::Data, chunk.place()).await?;

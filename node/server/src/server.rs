@@ -71,8 +71,7 @@ impl<R: Runtime> Server<R> {
             return Err(Refused::NotYours);
         }
         let replica = self.node.replica(ends.group);
-        let is_meant =
-            |replica: &Replica<R>| replica.id() == ends.to || planted!("any_replica_answers");
+        let is_meant = |replica: &Replica<R>| replica.id() == ends.to;
         replica.filter(is_meant).ok_or_else(|| {
             polyfs_log::debug!(name: LogEvent::UnknownReplica.name(), ?ends, "refused a message for an unknown replica");
             Refused::NoReplica

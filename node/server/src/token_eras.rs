@@ -11,7 +11,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::planted;
 use polyfs_schema::request::{DataQuery, RequestBody};
 use polyfs_schema::snapshot::{Era, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra};
 use polyfs_schema::time::Instant;
@@ -73,12 +72,10 @@ impl Known {
     fn verdict(&self, wanted: EraUse) -> Verdict {
         match wanted {
             EraUse::Change(id) if id.era <= self.era => Verdict::Allowed,
-            EraUse::Read(id) if id.era < self.floor => {
-                match self.readable.contains(&id.era) || planted!("token_reads_internal_snapshot") {
-                    true => Verdict::Allowed,
-                    false => Verdict::Denied,
-                }
-            }
+            EraUse::Read(id) if id.era < self.floor => match self.readable.contains(&id.era) {
+                true => Verdict::Allowed,
+                false => Verdict::Denied,
+            },
             EraUse::Change(_) | EraUse::Read(_) => Verdict::Unknown,
         }
     }

@@ -187,7 +187,7 @@ impl<D: Dir> StorageBackend for Backend<D> {
             self.misses.fetch_add(1, Ordering::Relaxed);
         }
         self.disk.read_at(offset, out).map_err(host)?;
-        if planted!("database_blocks_believed") || self.sums.lock().verify(offset, out) {
+        if self.sums.lock().verify(offset, out) {
             return Ok(());
         }
         // The block may have been written between the read and the check. No write begins while this is locked.

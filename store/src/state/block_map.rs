@@ -4,7 +4,6 @@
 //! next row, so full data files add no rows. Earlier releases do not update the table, but do count checkpoints. It is
 //! therefore valid only while its stamp has the current count.
 
-use polyfs_schema::planted;
 use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
 };
@@ -105,7 +104,7 @@ pub(super) fn load(
     let Some((stamp, count)) = record(STAMP)?.zip(record(CHECKPOINTS)?) else {
         return Ok(None);
     };
-    if !stamp.starts_with(&count) && !planted!("stale_block_map_trusted") {
+    if !stamp.starts_with(&count) {
         return Ok(None);
     }
     let table = open(BLOCKS)?;

@@ -6,8 +6,6 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use polyfs_schema::planted;
-
 use super::unverified::Unverified;
 use crate::aligned::BLOCK_BYTES;
 use crate::extents::Crc;
@@ -87,7 +85,7 @@ impl Known {
                 return true;
             }
             let sums = self.sums.get(first..first + page.len() / BLOCK_BYTES);
-            if sums.is_none_or(|it| it.contains(&0)) && !planted!("unverified_page_served") {
+            if sums.is_none_or(|it| it.contains(&0)) {
                 return false;
             }
         }

@@ -11,7 +11,6 @@ use std::sync::Mutex;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::Lineage;
-use polyfs_schema::planted;
 use redb::StorageBackend;
 
 use super::backend::DAMAGE_MARK;
@@ -280,7 +279,7 @@ pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
 /// An unreadable block counts as corruption of its own lineage only.
 fn unreadable(lineage: Lineage, error: StoreError) -> StoreError {
     match error {
-        StoreError::Disk(DiskError::Failed(why)) if !planted!("unreadable_ends_node") => {
+        StoreError::Disk(DiskError::Failed(why)) => {
             let what = format!("unreadable page: {why}");
             StoreError::Corrupt { lineage, what }
         }

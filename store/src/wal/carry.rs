@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 
 use super::Ticket;
 use super::group::{GroupLog, Release};
@@ -59,16 +58,13 @@ impl LogIndex {
     /// the disk has no space for them, a long queue blocks the purges behind it for good.
     #[must_use]
     pub fn is_queue_long(&self) -> bool {
-        self.growable() > 0
-            && self.queued_bytes() as u64 >= self.segment_bytes / 2
-            && !planted!("queue_counts_on_growth")
+        self.growable() > 0 && self.queued_bytes() as u64 >= self.segment_bytes / 2
     }
 
     /// The number of remaining segments at which pressure is high: a quarter of a small log, or 3 of 16. Never below 1,
     /// at which the log is full.
     fn high(&self) -> usize {
-        let least = usize::from(!planted!("full_log_carries_nothing"));
-        ((self.segments() + self.growable()) / 4).clamp(least, 3)
+        ((self.segments() + self.growable()) / 4).clamp(1, 3)
     }
 
     /// The disk has no space for another segment. The log stops counting on growth until [`Self::grow_on`].
@@ -97,7 +93,7 @@ impl LogIndex {
     /// snapshot of them.
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
-        if self.layout.reusable > self.config.segments_spare || planted!("log_grows_unneeded") {
+        if self.layout.reusable > self.config.segments_spare {
             return BTreeMap::new();
         }
         let (mut holders, mut carried) = (self.holders(), 0);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 
 use super::batch::BATCH_HEADER_BYTES;
 use super::error::{LogError, Poison};
@@ -285,7 +284,7 @@ impl Replay {
             let affected = Affected::Groups(std::mem::take(&mut self.damaged));
             return Verdict::Corrupt { sequence, affected };
         }
-        if self.is_torn(scan) && !planted!("torn_tail_taken_for_clean") {
+        if self.is_torn(scan) {
             Verdict::TornTail
         } else {
             Verdict::Clean

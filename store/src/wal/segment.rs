@@ -8,7 +8,6 @@ use std::sync::{Arc, RwLock};
 
 use crc_fast::crc32_iscsi;
 use polyfs_collections::SortedMap;
-use polyfs_schema::planted;
 
 use super::batch::{self, FORMAT_VERSION};
 use super::error::LogError;
@@ -354,7 +353,7 @@ fn read<K: Disk>(disk: &K, start: u64, buffer: &mut [u8]) -> Result<(), DiskErro
     let Err(error) = disk.read_at(start, buffer) else {
         return Ok(());
     };
-    if !matches!(error, DiskError::Failed(_)) || planted!("unreadable_log_block_ends_node") {
+    if !matches!(error, DiskError::Failed(_)) {
         return Err(error);
     }
     let mut failed = Vec::new();

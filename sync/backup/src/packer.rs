@@ -3,7 +3,6 @@
 
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
-use polyfs_schema::planted;
 use polyfs_threads::parallel::Stream;
 
 use crate::create::Progress;
@@ -159,7 +158,7 @@ impl<'a> Packer<'a> {
         if let Some(blob) = known.filter(is_usable) {
             return Ok(blob);
         }
-        let blob = match is_segment && !planted!("backup_stores_tree_once") {
+        let blob = match is_segment {
             true => self.tree.append(data, self.buffers),
             false => self.data.append(data, self.buffers),
         };

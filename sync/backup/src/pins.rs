@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_schema::planted;
-
 use crate::error::{Error, Result, unless_damaged};
 use crate::repository::{ManifestName, Repository, dir};
 
@@ -55,7 +53,7 @@ pub(crate) fn expire(repository: &Repository, name: &ManifestName) -> Result<boo
     repository.store.remove(&[name.copy_path()])?;
     repository.store.remove(&[name.path()])?;
     match manifest {
-        Some(manifest) if is_pinned()? && !planted!("prune_misses_late_pin") => {
+        Some(manifest) if is_pinned()? => {
             for path in [name.path(), name.copy_path()] {
                 repository
                     .store

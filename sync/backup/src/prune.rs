@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_mirror::Entry;
-use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 use polyfs_threads::parallel;
 
@@ -306,17 +305,15 @@ impl Pruner<'_> {
         }
         let repository = self.repository;
         let exclusion = repository.write_list(dir::EXCLUDED, self.now, packs.clone())?;
-        if !planted!("prune_skips_second_survey") {
-            self.survey_pins()?;
-            let mut names = repository.manifest_names()?;
-            names.retain(|it| !self.seen.contains(it));
-            for name in names {
-                let used = repository
-                    .manifest(&name)?
-                    .into_iter()
-                    .flat_map(|it| it.packs);
-                self.live.extend(used.map(|it| it.id));
-            }
+        self.survey_pins()?;
+        let mut names = repository.manifest_names()?;
+        names.retain(|it| !self.seen.contains(it));
+        for name in names {
+            let used = repository
+                .manifest(&name)?
+                .into_iter()
+                .flat_map(|it| it.packs);
+            self.live.extend(used.map(|it| it.id));
         }
         packs.retain(|it| !self.live.contains(it));
         let paths = Vec::from_iter(packs.iter().map(|it| it.path()));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
 use crate::error::{Error, Result, unless_damaged};
@@ -37,7 +36,7 @@ pub(crate) fn repair(
     }
     let excluded = repository.listed_packs(dir::EXCLUDED)?;
     let unusable = Vec::from_iter(unusable.difference(&excluded).copied());
-    if !unusable.is_empty() && !planted!("repair_excludes_nothing") {
+    if !unusable.is_empty() {
         repository.write_list(dir::EXCLUDED, now, unusable)?;
     }
     // A backup checks again if its pin has gone, and prune retires packs again.

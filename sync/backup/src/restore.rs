@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use polyfs_collections::CompactSort as _;
-use polyfs_schema::planted;
 use polyfs_threads::parallel::{self, Stream};
 use polyfs_transfer::{
     Device, Entry, EntryPath, Kind, Layout, Loss, Metadata, Problems, Resumable, Sink as _,
@@ -263,10 +262,8 @@ fn fetch(packs: &PackReader<'_>, chunks: &[ChunkRecord]) -> Result<Vec<ChunkData
     let assemble = |chunk: &ChunkRecord| {
         let layers = Vec::from_iter(fetched.by_ref().take(chunk.blobs().count()));
         match layers.iter().find_map(|it| it.as_ref().err().cloned()) {
-            Some(fault) if !planted!("restore_hides_lost_chunk") => {
-                ChunkData::Lost(chunk.extents().map(|it| it.len()).sum(), fault)
-            }
-            _ => ChunkData::Intact(io::Cursor::new(
+            Some(fault) => ChunkData::Lost(chunk.extents().map(|it| it.len()).sum(), fault),
+            None => ChunkData::Intact(io::Cursor::new(
                 chunk.assemble(&mut layers.into_iter().flatten()),
             )),
         }

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
 use crate::error::Result;
@@ -60,7 +59,7 @@ pub fn verify_next(
             || marked.contains(&pack.id) && rechecks.next().is_some()
     };
     let found = verify_share(repository, &mut is_due, now)?;
-    if has_more && !planted!("verification_does_not_rotate") {
+    if has_more {
         repository.write_list(dir::VERIFIED, now, Vec::from_iter(last))?;
     }
     repository.store.remove(&positions)?;

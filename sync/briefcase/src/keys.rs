@@ -5,7 +5,6 @@ use std::io::{self, BufReader, ErrorKind, Read as _, Write as _};
 use age::secrecy::ExposeSecret as _;
 use age::stream::StreamReader;
 use age::{DecryptError, Decryptor, Encryptor, pq, scrypt};
-use polyfs_mirror::planted;
 use unicode_normalization::UnicodeNormalization as _;
 use zeroize::Zeroizing;
 
@@ -118,9 +117,6 @@ impl Keys {
     }
 
     pub(crate) fn encrypt_into(&self, plaintext: &[u8], file: &mut Vec<u8>) -> io::Result<()> {
-        if planted!("briefcase_plaintext") {
-            return file.write_all(plaintext);
-        }
         let recipients = std::iter::once(&self.recipient as &dyn age::Recipient);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
         let mut writer = encryptor.wrap_output(file)?;

@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use polyfs_collections::SortedSet;
-use polyfs_mirror::planted;
 
 use crate::keys::Keys;
 use crate::medium::{Area, Medium};
@@ -57,11 +56,7 @@ pub(crate) fn authenticate(key: &[u8; 32], number: u64, file: &[u8]) -> Result<E
         return Err(Defect::Truncated);
     }
     if mac(key, number, &file[..file.len() - tag.len()]) != *tag {
-        return Err(if planted!("briefcase_damage_as_torn") {
-            Defect::Truncated
-        } else {
-            Defect::Changed
-        });
+        return Err(Defect::Changed);
     }
     Ok(Envelope {
         is_checkpoint: kind == 1,

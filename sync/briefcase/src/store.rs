@@ -218,7 +218,7 @@ impl Briefcase {
             self.tree.set(path, None);
         }
         // With a base, the next sync would delete the peer's good copy.
-        if !lost.is_empty() && !planted!("briefcase_repair_keeps_bases") {
+        if !lost.is_empty() {
             self.base_changes.extend(
                 std::mem::take(&mut self.bases)
                     .into_keys()
@@ -355,9 +355,7 @@ impl Briefcase {
     pub(crate) fn reclaim(&mut self, pinned: &[Digest], thorough: bool) -> io::Result<()> {
         self.commit()?;
         let mut live = self.live_chunks();
-        if !planted!("briefcase_reclaims_open_files") {
-            live.extend(pinned);
-        }
+        live.extend(pinned);
         let (mut packs, pack_bytes) = (self.packs.usage(&live), self.pack_bytes());
         let is_small = |usage: &Usage| usage.total_bytes < pack_bytes / 4;
         let merge = packs.iter().filter(|usage| is_small(usage)).count() > SMALL_PACKS_MAX;
@@ -421,9 +419,6 @@ impl Briefcase {
 
     /// The space for new content. The rest is reserved for manifests and compaction, so deleting always works.
     pub(crate) fn available_bytes(&self) -> u64 {
-        if planted!("briefcase_no_reserve") {
-            return self.space.free_bytes;
-        }
         self.space
             .free_bytes
             .saturating_sub(self.packs.staged_bytes() + self.manifest_reserve() + self.pack_bytes())

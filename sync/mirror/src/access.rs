@@ -7,7 +7,6 @@ use crate::{
     acl::{self, Acl},
     base::{Digests, Observed},
     pass::{Pass, changed},
-    planted,
 };
 
 /// These vouch for a file's content, so a replacement does not keep them.
@@ -75,9 +74,7 @@ impl Access {
 
     /// The attributes that are safe where the ACL is absent.
     pub(crate) fn without_acl(&self) -> Attributes {
-        let acl = self
-            .acl()
-            .filter(|_| !planted!("mirror_mask_becomes_group"));
+        let acl = self.acl();
         let narrow = |mode| acl.map_or(mode, |acl| acl.narrow(mode));
         Attributes {
             mode: self.attributes.mode.map(narrow),

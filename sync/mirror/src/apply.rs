@@ -21,7 +21,6 @@ use crate::{
     moves::{self, Origins},
     pass::Pass,
     plan::{Action, Item},
-    planted,
     remote::is_full,
     transfer::LARGE_BYTES,
     trash::WatchList,
@@ -437,7 +436,6 @@ impl<'a> Applier<'a> {
                     continue;
                 };
                 match *action {
-                    _ if planted!("mirror_records_before_sync") => {}
                     Action::Copy(side)
                     | Action::CreateDir(side)
                     | Action::Remove(side)

@@ -12,7 +12,7 @@ use polyfs_collections::CompactSort as _;
 use crate::{
     Space, TreePath,
     pass::is_fatal,
-    planted, removed_dirs,
+    removed_dirs,
     trash::{self, Displaced, GROUP_SECONDS},
     tree::{Tree, control_dir},
 };
@@ -46,10 +46,7 @@ impl<'a> Evictable<'a> {
         };
         let (mut dirs, mut files) = (Vec::new(), Vec::new());
         for (name, entry) in list(&control_dir())? {
-            if entry.is_dir()
-                && name.starts_with(b"trash-")
-                && !planted!("mirror_trash_never_yields")
-            {
+            if entry.is_dir() && name.starts_with(b"trash-") {
                 let top = control_dir().join(name)?;
                 for (name, _) in list(&top)?.into_iter().filter(|(_, it)| it.is_dir()) {
                     match trash::parse_name(&name).filter(|(label, _)| is_wanted(label)) {

@@ -9,7 +9,6 @@ use polyfs_collections::CompactSort as _;
 use crate::{
     Base, Error, Remote, Rename, Side, TreePath, Upload,
     base::{Change, Generation, Record},
-    planted,
     tree::{Tree, control_dir},
 };
 
@@ -36,7 +35,6 @@ fn is_behind(found: &[u64], generation: Generation) -> bool {
     found
         .first()
         .is_none_or(|&oldest| oldest < generation.number)
-        && !planted!("mirror_ignores_rollback")
 }
 
 impl Base {

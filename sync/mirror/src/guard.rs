@@ -12,7 +12,6 @@ use crate::{
     base::Change,
     pending::{Pending, Reason},
     plan::{Action, Item},
-    planted,
 };
 
 /// Fewer deletions always pass.
@@ -104,7 +103,7 @@ fn is_mass_delete(
     if is_mass(0) {
         return true;
     }
-    if !is_mass(doomed.len()) || planted!("mirror_allows_mass_delete") {
+    if !is_mass(doomed.len()) {
         return false;
     }
     // A renamed file is either about to be copied, and not hashed yet, or was copied by an earlier round.

@@ -4,7 +4,6 @@ use crate::{
     Entry, Kind, Side,
     base::{Change, Content, Record},
     plan::Item,
-    planted,
 };
 
 /// The kernel's coarse clock lags the precise one, with which the mirror stamps its copies.
@@ -71,7 +70,7 @@ fn has_returned(item: &Item, side: Side) -> bool {
 /// If a file on `side` has returned, that side's other older and missing files prove nothing either, and are merged as in
 /// a first sync. Returns the changes that keep them doubtful after a crash.
 pub(crate) fn distrust_returned(items: &mut [Item], side: Side) -> Vec<Change> {
-    if !items.iter().any(|it| has_returned(it, side)) || planted!("mirror_trusts_returned_file") {
+    if !items.iter().any(|it| has_returned(it, side)) {
         return Vec::new();
     }
     let is_doubtful = |item: &&mut Item| {

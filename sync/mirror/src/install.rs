@@ -160,12 +160,7 @@ impl Installer<'_> {
 
     /// Fails if a mount point has appeared above the path since the scan, so that what it shows proves nothing.
     fn check_mount(&self, side: Side) -> io::Result<()> {
-        match self
-            .item
-            .path
-            .parent()
-            .filter(|dir| !dir.is_root() && !planted!("mirror_enters_mount_points"))
-        {
+        match self.item.path.parent().filter(|dir| !dir.is_root()) {
             Some(dir) if self.pass.trees[side].remote.is_on_other_mount(&dir)? => Err(covered()),
             _ => Ok(()),
         }
@@ -317,7 +312,7 @@ impl Installer<'_> {
             self.verify(to)?;
             if self.must_preserve(to) {
                 self.displace(to, Category::Preserved, Some(&staged.path))?;
-            } else if self.pass.options.two_way && !planted!("mirror_discards_displaced") {
+            } else if self.pass.options.two_way {
                 self.replace(to, staged)?;
             } else {
                 tree.remote.rename(&staged.path, path, Rename::Replace)?;

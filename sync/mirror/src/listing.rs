@@ -9,7 +9,6 @@ use crate::{
     Base, Entry, Kind, Side, TreePath,
     case::fold,
     plan::Item,
-    planted,
     tree::{Spelling, Tree},
 };
 
@@ -34,7 +33,7 @@ pub(crate) fn correct(
     listing: &mut Listing,
     other: &Listing,
 ) -> io::Result<Option<TreePath>> {
-    if !tree.is_foreign_filesystem() || planted!("mirror_trusts_listed_names") {
+    if !tree.is_foreign_filesystem() {
         return Ok(None);
     }
     let tracked: SortedSet<_> = base.children(dir).map(|it| it.name().to_vec()).collect();

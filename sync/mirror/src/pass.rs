@@ -10,7 +10,7 @@ use polyfs_collections::{SortedMap, SortedSet};
 
 use crate::{
     Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath,
-    base::Content, identity, planted, printable, trash::Displaced, tree::Tree,
+    base::Content, identity, printable, trash::Displaced, tree::Tree,
 };
 
 /// The error for a path that changed after it was examined.
@@ -41,7 +41,6 @@ pub(crate) fn unix_time() -> Duration {
 /// Fails unless the tree is the one that the base describes.
 pub(crate) fn verify_identity(tree: &Tree, side: Side, base: &Base) -> Result<(), Error> {
     match base.identity(side) {
-        _ if planted!("mirror_ignores_identity") => Ok(()),
         Some(id) if identity::read(&*tree.remote).map_err(Error::Unavailable)? != Some(id) => {
             Err(Error::Identity(side))
         }

@@ -116,7 +116,6 @@ impl Scanner<'_> {
     fn list(&self, dir: &TreePath, side: Side) -> io::Result<Listing> {
         match self.pass.trees[side].remote.list(dir) {
             Ok(entries) => Ok(entries.into_iter().collect()),
-            Err(_) if planted!("mirror_failed_listing_is_empty") => Ok(Listing::new()),
             Err(e) => Err(io::Error::new(
                 e.kind(),
                 format!("cannot list the directory: {e}"),
@@ -214,11 +213,7 @@ impl Scanner<'_> {
                 Some(_) => "sockets, FIFOs, devices and mount points are not mirrored",
                 None => "it is listed, but cannot be found under that name",
             },
-            Kind::Directory
-                if !planted!("mirror_enters_mount_points") && remote.is_on_other_mount(path)? =>
-            {
-                "mount points are not mirrored"
-            }
+            Kind::Directory if remote.is_on_other_mount(path)? => "mount points are not mirrored",
             _ => return Ok(()),
         };
         self.pass.outcome().covered.push((side, path.clone()));

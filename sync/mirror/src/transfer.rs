@@ -58,10 +58,7 @@ impl<'a> VerifiedReader<'a> {
     fn has_only_grown(&self, now: &Entry) -> io::Result<bool> {
         let tree = &self.pass.trees[self.side];
         let read = (self.entry.size, Hash::from(self.hasher.finalize()));
-        if (self.entry.kind, now.kind) != (Kind::File, Kind::File)
-            || now.size <= read.0
-            || planted!("mirror_refuses_growth")
-        {
+        if (self.entry.kind, now.kind) != (Kind::File, Kind::File) || now.size <= read.0 {
             return Ok(false);
         }
         let earlier = tree.growing.lock().get(self.path).copied();
@@ -256,9 +253,7 @@ impl Transfer<'_> {
                 ..Upload::file(offset + segment)
             };
             remote.write(temporary, &upload, &mut reader.by_ref().take(segment))?;
-            if !planted!("mirror_resumes_unsynced") {
-                remote.sync(std::slice::from_ref(temporary))?;
-            }
+            remote.sync(std::slice::from_ref(temporary))?;
             let checkpoint = Checkpoint::new(self.path, self.source, &reader.hasher);
             let renamed = tree.temporary_dir.join(checkpoint.name())?;
             remote.rename(temporary, &renamed, Rename::Replace)?;

@@ -11,7 +11,7 @@ use polyfs_collections::SortedSet;
 use crate::{
     Attributes, Entry, Kind, Operation, Rename, Side, Stability, TreePath,
     pass::{Pass, changed},
-    plan, planted, transfer,
+    plan, transfer,
     tree::Tree,
 };
 
@@ -131,7 +131,7 @@ impl Displaced {
         let intact = (now.kind, now.size, now.mtime_ns) == (old.kind, old.size, old.mtime_ns)
             && (old.stability == Stability::Settled
                 || Some(transfer::hash(pass, self.side, &self.place, &now)?) == old.hash);
-        if intact || planted!("mirror_ignores_late_write") {
+        if intact {
             if now.stability == Stability::Settled {
                 self.entry.stability = Stability::Settled;
             }

@@ -12,7 +12,6 @@ use crate::{
     Base, Side, Stability, TreePath, Version,
     base::{Change, Record},
     plan::Item,
-    planted,
     tree::Tree,
 };
 
@@ -27,7 +26,6 @@ fn find(base: &Base, side: Side, wanted: impl Fn(Version) -> bool) -> Vec<(&Tree
     records
         .chunk_by(|a, b| version(a.1) == version(b.1))
         .filter(|group| group.iter().any(|it| it.1.content != group[0].1.content))
-        .filter(|_| !planted!("mirror_trusts_twins"))
         .flatten()
         .copied()
         .collect()

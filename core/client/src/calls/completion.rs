@@ -3,7 +3,6 @@
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaReply, RequestBody};
 
 use super::{batched, gather, locking, runner, sharing};
@@ -110,8 +109,7 @@ pub(crate) fn finish(
         }
         view_leases::on_grant(&mut parts.content_context(), route, views);
     }
-    if !retired.is_settled && !retired.affected.is_empty() && !planted!("given_up_change_forgotten")
-    {
+    if !retired.is_settled && !retired.affected.is_empty() {
         parts.metadata.views.invalidate_all(last);
         if route.is_none() && matches!(retired.owner, Owner::Task(..)) {
             parts.deferral.pause(parts.env.now.mono);

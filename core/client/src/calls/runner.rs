@@ -7,7 +7,6 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Outcome, Reply};
@@ -443,7 +442,6 @@ pub(crate) fn report_volume(parts: &mut Parts) {
         && (parts.session.is_sole_writer(&parts.env) == Some(true) || parts.session.is_patient())
         && parts.env.level >= Level::WRITER_VOLUME_REPORTS
         && parts.unmount == Unmount::No
-        && !planted!("retained_writer_keeps_all_orphans")
     {
         for place in leaders::take_uninformed(&mut parts.files) {
             // It only routes the request: no file has the number 0.

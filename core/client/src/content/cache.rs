@@ -10,7 +10,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::{Ino, Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, LeaseKind};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome};
@@ -179,9 +178,7 @@ impl ContentCache {
         route: Option<&Route>,
         last: MessageId,
     ) {
-        if let Some(file) = self.by_ino.get_mut(&ino)
-            && !planted!("position_ignores_writes")
-        {
+        if let Some(file) = self.by_ino.get_mut(&ino) {
             file.content.positions.record(op_and_len, route, last);
         }
     }
@@ -210,9 +207,7 @@ impl ContentCache {
         if self.unreported.len() >= UNREPORTED_MAX {
             self.unreported.pop_last();
         }
-        if !planted!("later_openers_not_told") {
-            self.unreported.entry(ino).or_insert(error);
-        }
+        self.unreported.entry(ino).or_insert(error);
     }
 
     /// The files with an error that a later call will report, possibly repeated.
@@ -437,8 +432,7 @@ impl ContentCache {
             .is_some_and(|known| known.fence < attr.fence && known.change < attr.change)
             && !file.allows(LeaseKind::Shared, env.now.mono)
             // On an exclusive volume the change is this mount's own, and only its response was lost.
-            && !env.volume_settings.has(Setting::Exclusive)
-            && !planted!("fenced_bytes_shown");
+            && !env.volume_settings.has(Setting::Exclusive);
         (file.is_dirty() && !is_fenced || file.content.number > attr.change).then_some(file)
     }
 

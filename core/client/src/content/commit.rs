@@ -11,7 +11,6 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::level::Level;
 use polyfs_schema::open_tail::TailId;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal, RequestBody,
 };
@@ -123,12 +122,8 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
     );
     debug_assert!(!file.lease.mapping, "a job needs the whole chunk map");
     // These writes may reach a newer leader than the one that served earlier reads.
-    if !planted!("led_over_writes") {
-        file.content.led.clear();
-    }
-    if !planted!("prefetched_bytes_outlive_write") {
-        file.content.head = Head::Absent;
-    }
+    file.content.led.clear();
+    file.content.head = Head::Absent;
     borrowed::unshare_first(file, &mut plan);
     let append = tail::appended_by(&plan);
     let closes = matches!(
@@ -362,7 +357,6 @@ pub(crate) fn on_response(
             running.fail(Failed::Error(error));
         }
         Answer::Refused(Refusal::Fenced | Refusal::NoLease) => running.fail(Failed::Lost),
-        Answer::Refused(Refusal::Changed) if planted!("declined_scatter_dropped") => {}
         Answer::Refused(Refusal::Changed) if running.combines => {
             back.separates_chunks = true;
             running.fail(Failed::Declined);
@@ -511,7 +505,7 @@ fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsEr
         return;
     };
     let file = cx.files.file(ino);
-    if file.is_dirty() && file.lease.stranded.is_none() && !planted!("later_bytes_fenced") {
+    if file.is_dirty() && file.lease.stranded.is_none() {
         // Save later writes under the same lease first: a new fence would lose them too.
         let until = cx.env.now.mono;
         cx.files.file(ino).lease.held = Some(Held { until, ..held });
@@ -542,7 +536,7 @@ fn refuse_appends(cx: &mut ContentContext<'_>, ino: Ino) -> Option<u64> {
 /// appearing when the file grows.
 fn abandon_failed(cx: &mut ContentContext<'_>, ino: Ino) {
     let file = cx.files.file(ino);
-    if file.lease.failed && !file.is_dirty() && !planted!("failed_lease_kept") {
+    if file.lease.failed && !file.is_dirty() {
         lease::release(cx, ino);
     }
 }

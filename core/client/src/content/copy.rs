@@ -10,7 +10,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkRange, ContentOp};
 use polyfs_schema::vfs::{AllocateMode, CopySource, Handle, Reply};
 
@@ -202,7 +201,7 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, copy: CopyCall, failed: Option
         return replies::send(cx, copy.id, Ok(Reply::Written(len)));
     };
     // A new fence discards what was copied beyond the end, and shuts out delayed requests.
-    target.lease.failed = !planted!("failed_copy_unfenced");
+    target.lease.failed = true;
     target.lease.held = target.lease.held.or(target.lease.lapsed.take());
     lease::release(cx, copy.target);
     pages::mark_stale(cx.files, copy.target);

@@ -8,7 +8,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{LeaseKind, RequestBody};
 use polyfs_schema::time::Instant;
 
@@ -147,7 +146,7 @@ pub(super) fn settled_version(
         file.is_dirty() || file.job.is_some() || file.lease.failed || file.lease.stranded.is_some();
     // Short-lived versions would only evict useful entries.
     let has_active_writer = file.writers > 0 && file.back.writes > 0;
-    if (is_changing || has_active_writer) && !planted!("disk_cache_used_while_dirty") {
+    if is_changing || has_active_writer {
         return None;
     }
     let attr = file.content.attr.as_ref()?;

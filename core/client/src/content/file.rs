@@ -161,7 +161,7 @@ impl FileState {
     /// The weakest lease under which the kernel may cache pages. A file open for writing needs the exclusive one, because
     /// a mapping can dirty pages without notice.
     pub(super) fn min_lease(&self) -> LeaseKind {
-        if self.writers > 0 && !planted!("mapped_under_shared_lease") {
+        if self.writers > 0 {
             LeaseKind::Exclusive
         } else {
             LeaseKind::Shared
@@ -267,7 +267,7 @@ impl FileState {
         let regains = alone && self.pages.mapped && !self.lease.failed;
         if self.serves_kernel(now) {
             RecallStage::Invalidating
-        } else if regains && !planted!("mapped_given_up") {
+        } else if regains {
             RecallStage::Regaining
         } else {
             RecallStage::Draining

@@ -144,9 +144,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
             false => pages::mark_stale(cx.files, ino),
             true => pages::mark_conflict(cx.files, ino),
         }
-        if !planted!("half_done_again") {
-            commit::fail_partial_call(cx, ino);
-        }
+        commit::fail_partial_call(cx, ino);
     }
     let keeps_pages = pages::revive(cx.files, ino, &grant);
     let file = cx.files.file(ino);

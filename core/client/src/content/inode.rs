@@ -5,7 +5,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, ContentOp, Grant, Run};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::reserved_run;
@@ -164,7 +163,6 @@ impl Content {
     fn forget_set_time(&mut self) {
         if let Some(attr) = &mut self.attr
             && attr.mtime > attr.ctime
-            && !planted!("set_time_outlives_change")
         {
             attr.mtime = attr.ctime;
             self.mtime = self.mtime.min(attr.ctime);

@@ -16,7 +16,6 @@ use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM};
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{Assertion, Leadership};
 
 use super::cache::ContentCache;
@@ -156,9 +155,7 @@ fn depose_older_epochs(cx: &mut ContentContext<'_>, epoch: Epoch, places: Places
         }
     }
     for (group, LeaderState { term, node, .. }) in split {
-        if !planted!("view_outlives_split") {
-            cx.metadata.views.led(Leadership { group, term });
-        }
+        cx.metadata.views.led(Leadership { group, term });
         suspect(cx, group, node);
     }
     cx.requests.discard_stale_epoch(epoch, places);

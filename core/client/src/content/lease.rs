@@ -224,8 +224,7 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
 /// lookup and stat of the other mount would recall it again. The kernel's pages stay: the next open validates them.
 fn release_if_closed(cx: &mut ContentContext<'_>, ino: Ino, serial: LeaseSerial) -> bool {
     let now = cx.env.now.mono;
-    let is_used = cx.files.is_open(cx.tasks, ino) && !planted!("open_file_released_at_flush")
-        || cx.files.deferred.contains(&ino);
+    let is_used = cx.files.is_open(cx.tasks, ino) || cx.files.deferred.contains(&ino);
     let file = cx.files.file(ino);
     if is_used || file.lease.held.is_none_or(|held| held.serial != serial) {
         return false;

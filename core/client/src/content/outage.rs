@@ -98,8 +98,7 @@ pub(crate) fn report_unsaved(cx: &mut ContentContext<'_>) {
     for ino in cx.files.used_files() {
         let file = cx.files.file(ino);
         // Chunks may have changed without a new content number. The new fence invalidates other mounts' caches.
-        file.lease.failed |=
-            (file.is_dirty() || file.job.is_some()) && !planted!("unmount_hides_overwrite");
+        file.lease.failed |= file.is_dirty() || file.job.is_some();
         if file.has_bytes() {
             // Part of it may still arrive, and has to be fenced out.
             file.lease.failed = true;

@@ -6,7 +6,6 @@
 
 use polyfs_schema::attr::Attr;
 use polyfs_schema::limits::PAGE_BYTES;
-use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
 use crate::kernel_cache::{AttrReply, AttrRequest};
@@ -71,9 +70,8 @@ impl OwnWrites {
     /// Decides how the kernel gets these attributes.
     pub(super) fn reply(&mut self, request: AttrRequest, attr: &Attr) -> AttrReply {
         self.is_read |= request == AttrRequest::Read;
-        self.may_lack_attrs |= *self.permissions.get_or_insert(permissions(attr))
-            != permissions(attr)
-            && !planted!("new_permissions_not_stored");
+        self.may_lack_attrs |=
+            *self.permissions.get_or_insert(permissions(attr)) != permissions(attr);
         self.requests += 1;
         let pays = self.is_read && self.requests <= REQUESTS_MIN + attr.size / PAGE_BYTES as u64;
         match (self.held_mtime.filter(|_| pays), request) {

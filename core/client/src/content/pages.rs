@@ -9,7 +9,6 @@ use core::time::Duration;
 
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Grant, LeaseKind};
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Handle, Reply};
@@ -91,10 +90,7 @@ pub(crate) fn keeps_pages(files: &ContentCache, now: Now, handle: Handle) -> boo
         .get(&handle)
         .filter(|opened| !opened.directory)
         .and_then(|opened| files.by_ino.get(&opened.ino));
-    file.is_some_and(|file| {
-        let proven = file.pages.proven || planted!("pages_kept_unproven");
-        proven && file.shows(now.mono)
-    })
+    file.is_some_and(|file| file.pages.proven && file.shows(now.mono))
 }
 
 /// Whether an open file is idle and its cached content stays valid until `until`.
@@ -137,7 +133,7 @@ pub(super) fn on_write(files: &mut ContentCache, env: &Env, ino: Ino, is_cached:
     // A write makes the kernel ignore a concurrent reply, which may be the one that drops stale pages.
     let told = file.pages.told_stale;
     let may_be_stale = file.pages.stale || told.is_some_and(|told| env.now.mono <= told + TOLD);
-    let keeps = is_cached && (!may_be_stale || planted!("mtime_held_over_stale_pages"));
+    let keeps = is_cached && !may_be_stale;
     let before = file.content.latest().filter(|_| keeps).cloned();
     match before.map(|attr| files.with_dirty(env, attr).mtime) {
         Some(mtime) => files.file(ino).own_writes.on_cached_write(mtime),
@@ -170,7 +166,7 @@ pub(crate) fn holds_mtime(files: &ContentCache, ino: Ino) -> bool {
 /// Another mount changed the content before the kernel had dropped its pages.
 pub(super) fn mark_conflict(files: &mut ContentCache, ino: Ino) {
     let pages = &mut files.file(ino).pages;
-    pages.overtaken |= core::mem::take(&mut pages.mapped) && !planted!("overtaken_saved");
+    pages.overtaken |= core::mem::take(&mut pages.mapped);
     mark_stale(files, ino);
 }
 
@@ -191,9 +187,7 @@ pub(super) fn invalidate(files: &mut ContentCache, env: &mut Env, ino: Ino) {
 pub(super) fn schedule_invalidation(file: &mut FileState, since: Instant) {
     if file.pages.delayed.is_none() {
         // Limited, or a program that keeps storing through a mapping would always have a page.
-        let waits = file.reads > 0
-            && file.pages.refills < REFILLS_MAX
-            && !planted!("pages_taken_from_reader");
+        let waits = file.reads > 0 && file.pages.refills < REFILLS_MAX;
         let until = if waits { since + READ_AWAITED } else { since };
         file.pages.dropping += 1;
         file.pages.delayed = Some(DelayedInvalidation { since, until });

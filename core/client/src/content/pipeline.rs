@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
-use polyfs_schema::planted;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::Timestamp;
 
@@ -170,10 +169,7 @@ impl Pipeline {
 
     /// One commit for all leading batches whose data is acknowledged.
     fn commit(&mut self) -> Option<ContentOp> {
-        let is_written = |batch: &mut Batch| {
-            batch.unacknowledged == 0
-                || planted!("batch_committed_early") && batch.unsent.is_empty()
-        };
+        let is_written = |batch: &mut Batch| batch.unacknowledged == 0;
         let mut written = Vec::new();
         while let Some(batch) = self.batches.pop_front_if(is_written) {
             append_runs(&mut written, &batch.chunks);

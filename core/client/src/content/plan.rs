@@ -373,11 +373,7 @@ pub(super) fn write_back(content: &Content, in_flight: &Dirty, may_defer_times: 
         return plan;
     }
     let commit = Step::Content(commit);
-    if planted!("commit_before_data") {
-        plan.extend([commit, Step::Data(pieces)]);
-    } else {
-        plan.extend([Step::Data(pieces), commit]);
-    }
+    plan.extend([Step::Data(pieces), commit]);
     plan
 }
 

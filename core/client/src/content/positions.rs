@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::codec;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::request::{ChunkName, DataOp, LogPosition};
-use polyfs_schema::{codec, planted};
 
 use crate::port::MessageId;
 use crate::routing::Route;
@@ -75,7 +75,7 @@ impl ReadPositions {
     /// For a lease that arrived when `last` was the latest message.
     pub(super) fn granted(last: MessageId) -> Self {
         Self {
-            unlisted_until: (!planted!("position_predates_grant")).then_some(last),
+            unlisted_until: Some(last),
             ..Self::default()
         }
     }
@@ -99,7 +99,7 @@ impl ReadPositions {
         for write in recent.map(|(write, _)| write).chain(older) {
             if (write.position.group, write.position.epoch) == (group, position.epoch) {
                 position = position.max(write.position);
-            } else if !planted!("position_ignores_split") {
+            } else {
                 position = position.max(confirmed.first_after(group, write.ended)?);
             }
         }
@@ -128,7 +128,6 @@ impl ReadPositions {
         };
         if self.recent.len() == RECENT_WRITES_MAX
             && let Some((oldest, _)) = self.recent.pop_front()
-            && !planted!("position_forgets_older_writes")
         {
             self.merge(oldest);
         }

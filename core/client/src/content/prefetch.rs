@@ -9,7 +9,6 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataQuery, Grant, LeaseKind, MetaQuery, MetaReply, RequestBody, Space,
 };
@@ -382,9 +381,7 @@ fn on_head(cx: &mut ContentContext<'_>, ino: Ino, id: u64, answer: &Answer, rout
     };
     let content = &mut file.content;
     // A new lease or a job would have reset the head.
-    if matches!(content.head, Head::InFlight(awaited) if awaited == id)
-        || planted!("prefetched_bytes_outlive_lease")
-    {
+    if matches!(content.head, Head::InFlight(awaited) if awaited == id) {
         content.head = Head::Absent;
         if let (Answer::Data(Ok(_)), Some(route)) = (answer, route) {
             cx.files.disk.store(range, &route.payload);

@@ -7,7 +7,6 @@ use core::time::Duration;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataReply, LeaseKind, LeaseSerial, MetaOp, RecallKind, Refusal,
 };
@@ -270,7 +269,7 @@ pub(super) fn sync(
     file.back.want(target, data_only);
     if let Some((id, by)) = waiter {
         file.back.fsync_predictor.synced(data_only);
-        if file.back.committed >= target || planted!("fsync_not_awaited") {
+        if file.back.committed >= target {
             replies::send(cx, id, Ok(reply));
         } else {
             file.back.syncs.push(SyncWaiter {

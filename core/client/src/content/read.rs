@@ -9,7 +9,6 @@ use polyfs_schema::ids::{ClusterId, Fence};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
 use polyfs_schema::vfs::{Reply, SeekWhat};
 
@@ -106,7 +105,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, mut call: ContentCall
     file.reads_pages(offset, offset.saturating_add(u64::from(size)));
     let settled = settled_version(cx.env, file, ClusterId::default());
     if let Some((version, data)) = fetched.take().map(|it| *it)
-        && (Some(version) == settled || planted!("late_read_not_validated"))
+        && Some(version) == settled
     {
         file.pages_read(cx.env.now.mono);
         return replies::send(cx, call_id, Ok(Reply::Data(data)));

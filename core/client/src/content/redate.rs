@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::LeaseKind;
 
 use super::context::ContentContext;
@@ -22,8 +21,7 @@ pub(super) fn holds_up(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall
         call,
         ContentCall::Write { .. } | ContentCall::Allocate { .. } | ContentCall::CopyTo(_)
     );
-    if !sets_mtime || cx.env.level < Level::CLOCK_CORRECTION || planted!("write_keeps_future_time")
-    {
+    if !sets_mtime || cx.env.level < Level::CLOCK_CORRECTION {
         return false;
     }
     let now = cx.env.now;

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::vfs::{Outcome, Reply};
 
 use super::cache::{Close, ContentCache};
@@ -72,7 +71,7 @@ pub(super) fn fail_sync(
 ) {
     if waiter.closes.is_some() {
         waiter.by.and_then(|by| cx.files.take_error_at_close(by));
-    } else if !waiter.is_mapped || planted!("page_write_back_swallows_loss") {
+    } else if !waiter.is_mapped {
         cx.files.take_error(ino, waiter.by);
     }
     end_wait(cx, ino, waiter, Err(error));

@@ -6,7 +6,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::LeaseKind;
 use polyfs_schema::vfs::Reply;
 
@@ -174,7 +173,7 @@ fn fits_reserve(files: &ContentCache, env: &Env, ino: Ino, bytes: usize) -> bool
     let unsaved = |file: &FileState| file.back.dirty.len() + file.back.in_flight.len();
     let is_new = |file: &FileState| file.back.committed == 0;
     let own = &files.by_ino[&ino];
-    if unsaved(own) + bytes > buffer / FILE_PART || planted!("copy_takes_whole_buffer") {
+    if unsaved(own) + bytes > buffer / FILE_PART {
         return false;
     }
     let peers = files.by_ino.values().filter(|it| is_new(it) == is_new(own));
@@ -241,7 +240,7 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
         cx.env.timers.set(until, Wake::File(ino));
         return false;
     }
-    file.back.after_reads = file.reads > 0 && !planted!("write_back_under_reads");
+    file.back.after_reads = file.reads > 0;
     if file.back.after_reads {
         return false;
     }

@@ -102,7 +102,7 @@ fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
 
 /// Whether PolyFS makes the call for itself, so that no program receives its error.
 fn is_internal(call: &Call) -> bool {
-    *call == WRITE_BACK && !planted!("internal_sync_swallows_loss")
+    *call == WRITE_BACK
 }
 
 /// The error with which a program's sync reports a discarded queue. Nothing else consumes that report.

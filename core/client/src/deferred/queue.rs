@@ -12,7 +12,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::deferred::{CHANGES_MAX, Change, TimedChange};
 use polyfs_schema::ids::Fence;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::queue_log::QueueEvent;
 use polyfs_schema::request::{ChunkName, ContentOp, SlotUse};
 use polyfs_schema::time::{Instant, Timestamp};
@@ -105,7 +104,7 @@ fn follows_content(change: &Change) -> bool {
     matches!(
         change,
         Change::Rename { .. } | Change::Link { .. } | Change::Remove { .. }
-    ) && !planted!("deferred_rename_before_content")
+    )
 }
 
 impl Queue {

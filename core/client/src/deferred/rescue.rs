@@ -7,7 +7,6 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::planted;
 use polyfs_schema::queue_log::{QueueEvent, QueueRecord, QueueSender};
 use polyfs_schema::stored::Stored as _;
 
@@ -78,9 +77,7 @@ pub(crate) fn restore(
 
     let changes = layer.queue.in_flight();
     let flight = flight.filter(|_| !changes.is_empty());
-    let slot = flight
-        .map(|(_, slot)| slot)
-        .filter(|_| !planted!("rescuer_takes_new_slot"));
+    let slot = flight.map(|(_, slot)| slot);
     let floor = u64::from(cx.env.rescues) << SEQUENCE_BITS;
     cx.requests.continue_slots(floor, slot);
     match flight {

@@ -10,7 +10,6 @@ use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::limits::LOCK_CALLS_ASKED;
 use polyfs_schema::locks::{HeldLock, Locks};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, MetaReply};
 use polyfs_schema::vfs::LockOwner;
 
@@ -107,11 +106,7 @@ impl Delegations {
             return LockRoute::Local(files.entry(ino).or_default());
         }
         match self.files.get_mut(&ino).map(|file| &mut file.stage) {
-            Some(Stage::Local { locks, .. })
-                if session_valid || planted!("locks_outlive_session") =>
-            {
-                LockRoute::Local(locks)
-            }
+            Some(Stage::Local { locks, .. }) if session_valid => LockRoute::Local(locks),
             Some(Stage::Returning { .. }) => LockRoute::Wait,
             Some(Stage::Local { .. } | Stage::Remote) | None => LockRoute::Remote,
         }

@@ -7,7 +7,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::locks::{HeldLock, Locks};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, Outcome};
 
 use super::delegations::Delegations;
@@ -110,9 +109,7 @@ impl LockTable {
     /// Whether locks are held under a session that may have expired. Regions may still respond, because they learn of a
     /// session's end at different times.
     pub(crate) fn may_be_lost(&self, session: &Session, env: &Env) -> bool {
-        !session.is_valid(env.now.mono)
-            && self.owners.values().any(OwnerLocks::has_some)
-            && !planted!("doubtful_locks_relied_on")
+        !session.is_valid(env.now.mono) && self.owners.values().any(OwnerLocks::has_some)
     }
 
     pub(crate) fn has_lost_locks(&self, ino: Ino, owner: LockOwner) -> bool {

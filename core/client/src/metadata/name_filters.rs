@@ -9,7 +9,6 @@
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Places, Salt};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::DirEntry;
 
@@ -49,7 +48,7 @@ struct Filter {
 
 impl Filter {
     fn is_valid(&self, age: u64, now: Instant) -> bool {
-        (self.view.age == age && now < self.view.until) || planted!("name_filter_outlives_lease")
+        self.view.age == age && now < self.view.until
     }
 }
 
@@ -78,7 +77,7 @@ impl NameFilters {
             let cookie = NameHash::of(filter.salt, name).cookie(0);
             filter.is_valid(age, now)
                 && filter.places.contains(cookie.place(part.0))
-                && (cookie <= filter.listed || planted!("name_filter_ahead_of_listing"))
+                && cookie <= filter.listed
                 && !filter.hashes.contains(&short_hash(cookie))
         })
     }
@@ -160,9 +159,6 @@ impl NameFilters {
 
     /// This mount may have created a name.
     pub(super) fn add_name(&mut self, dir: Ino, name: &[u8]) {
-        if planted!("name_filter_misses_own_names") {
-            return;
-        }
         let mut added = 0;
         for (_, filter) in self
             .by_part
@@ -178,9 +174,7 @@ impl NameFilters {
 
     /// A view of the directory has been recalled.
     pub(super) fn remove(&mut self, dir: Ino) {
-        if !planted!("name_filter_outlives_recall") {
-            self.by_part.retain(|(of, _), _| *of != dir);
-        }
+        self.by_part.retain(|(of, _), _| *of != dir);
     }
 
     fn count(&mut self, added: usize) {

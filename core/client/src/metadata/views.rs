@@ -115,7 +115,7 @@ impl RegionLease {
 
     /// Invalidates expired views, so that a later confirmation cannot revive them.
     fn lapse(&mut self, now: Instant) {
-        if now.0 >= self.until.0 && !planted!("lapsed_view_revived") {
+        if now.0 >= self.until.0 {
             self.age += 1;
         }
     }
@@ -193,7 +193,7 @@ impl Views {
             if let ViewKey::Attr(ino) = view_key
                 && let Some(item) = self.attrs.get_mut(ino)
             {
-                item.no_xattrs &= planted!("no_xattrs_outlives_setxattr");
+                item.no_xattrs = false;
             }
         }
     }
@@ -304,7 +304,7 @@ impl Views {
             ViewKey::Part(dir, cells) => self.part_changed(*dir, *cells),
         };
         let late = after.is_some_and(|after| message <= after);
-        !self.aside.contains_key(view_key) && (!late || planted!("late_answer_learnt"))
+        !self.aside.contains_key(view_key) && !late
     }
 
     /// Invalidates an inode's views. Returns false if the recalling leader is deposed.
@@ -435,9 +435,7 @@ impl Views {
 
     /// A mutation is about to change an inode's attributes.
     pub(crate) fn forget_attr(&mut self, ino: Ino) {
-        if let Some(item) = self.attrs.get_mut(&ino)
-            && !(item.is_writing_back && planted!("write_back_view_outlives_change"))
-        {
+        if let Some(item) = self.attrs.get_mut(&ino) {
             item.value = None;
         }
     }

@@ -8,7 +8,6 @@ use polyfs_schema::attr::Name;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Salt};
-use polyfs_schema::planted;
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::vfs::{RenameMode, Reply};
 
@@ -124,7 +123,7 @@ impl Rename {
             .chain([source])
             .map(|seen| seen.ino)
             .collect();
-        if files == self.saved || planted!("rename_before_write_back") {
+        if files == self.saved {
             return None;
         }
         self.saved.clone_from(&files);

@@ -6,7 +6,6 @@ use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Salt};
-use polyfs_schema::planted;
 use polyfs_schema::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Reply;
@@ -62,7 +61,7 @@ impl Single {
 
     /// Waits for other mounts' buffered writes, whose commit would undo the operation.
     pub(crate) fn after_writes_of_others(self, ino: Ino) -> Self {
-        let settles = (!planted!("attributes_set_before_writes")).then_some(ino);
+        let settles = Some(ino);
         Self { settles, ..self }
     }
 

@@ -11,7 +11,6 @@ use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::lease::LeaseKind;
 use polyfs_schema::place::{Ino, Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
 use polyfs_schema::time::Instant;
 
@@ -157,9 +156,7 @@ impl PendingRequest {
 
     /// While locks are being reclaimed, all other requests wait: a program may rely on any lock to make any of them safe.
     pub(super) fn awaits_reclaim(&self, locks: &LockTable) -> bool {
-        locks.reclaim.is_some()
-            && !matches!(self.owner, Owner::Reclaim(_))
-            && !planted!("request_overtakes_reclaim")
+        locks.reclaim.is_some() && !matches!(self.owner, Owner::Reclaim(_))
     }
 
     /// After an absence, changes wait for the check: any of them may be a replaced program's (P22). Reads go on, since an

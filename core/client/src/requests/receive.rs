@@ -6,7 +6,6 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{self, Answer, DataReply, MetaOp, Refusal, RequestBody, Space};
 use polyfs_schema::time::Instant;
 
@@ -130,8 +129,7 @@ pub(crate) fn on_response(
     // After a reservation the region asks this mount about its orphans (P9). An idle mount is reachable only where it sends
     // lease frames.
     let needs_route = cx.env.minimises_idle_traffic
-        && matches!(body, RequestBody::MetaOp(MetaOp::Reserve { .. }))
-        && !planted!("reservation_untracked");
+        && matches!(body, RequestBody::MetaOp(MetaOp::Reserve { .. }));
     let may_lease = wants_lease(body) || needs_route;
     Some(RequestEvent::Completed {
         id,

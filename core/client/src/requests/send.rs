@@ -8,7 +8,6 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::Place;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Aside, Header, LeaseDone, Request, RequestBody, Space};
 use polyfs_schema::time::Instant;
 
@@ -50,8 +49,7 @@ pub(crate) fn submit_at(
     let id = cx.env.next_request();
     // A data operation has a slot too: a late copy of one must not undo what was written after it.
     let slotted = match body {
-        RequestBody::MetaOp(_) => true,
-        RequestBody::DataOp(_) => !planted!("data_op_without_slot"),
+        RequestBody::MetaOp(_) | RequestBody::DataOp(_) => true,
         RequestBody::MetaQuery(_)
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
@@ -317,12 +315,14 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
             .deadlines
             .of(call)
             .or(Some(now + env.deadlines.timeout())),
-        (None, Owner::Job(..) | Owner::Batch(..))
-            if !polyfs_schema::planted!("write_back_times_out") =>
-        {
-            None
-        }
-        (None, Owner::Deferred(_) | Owner::Reclaim(_) | Owner::Check(_)) => None,
+        (
+            None,
+            Owner::Job(..)
+            | Owner::Batch(..)
+            | Owner::Deferred(_)
+            | Owner::Reclaim(_)
+            | Owner::Check(_),
+        ) => None,
         (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
         (None, _) => Some(now + CALL_DEADLINE),
     }

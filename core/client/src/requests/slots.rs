@@ -5,7 +5,6 @@ use alloc::collections::VecDeque;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::SLOTS_PER_SESSION;
-use polyfs_schema::planted;
 use polyfs_schema::request::SlotUse;
 
 /// The most slots for one region. An unavailable region holds them until its calls time out (P11).
@@ -42,7 +41,7 @@ impl Slots {
     ) -> Result<SlotUse, Full> {
         if let Some(group) = group.filter(|_| !gives_back) {
             let share = self.used.values().filter(|of| **of == group).count();
-            if share >= SHARE && !planted!("slots_for_one_region") {
+            if share >= SHARE {
                 return Err(Full::Share(group));
             }
         }

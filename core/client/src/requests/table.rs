@@ -330,9 +330,7 @@ impl Requests {
     /// The session has ended: late responses are ignored, and queries are repeated under the next session. Returns the
     /// operations in slots, whose outcomes can no longer be learnt.
     pub(crate) fn end_session(&mut self) -> Vec<RequestId> {
-        if !planted!("old_session_answered") {
-            self.flights.clear();
-        }
+        self.flights.clear();
         let submitted = self.open.iter();
         let submitted = submitted.filter(|(_, pending)| pending.retry.counted.is_some());
         self.ready.extend(submitted.map(|(id, _)| *id));
@@ -533,7 +531,6 @@ impl Requests {
             flight.epoch < epoch
                 && flight.places.overlap(places).is_some()
                 && pending.is_some_and(|pending| pending.space == Space::Meta)
-                && !planted!("grant_outlives_split")
         };
         let flights = self.flights.remove_if(.., |_, flight| is_outlived(flight));
         let awaited = flights.filter(|(message, flight)| {
@@ -571,9 +568,7 @@ impl Requests {
 
     /// Regions would take a reused sequence number for a retry, and not apply the operation (P6).
     pub(crate) fn import_slots(&mut self, sequences: SortedMap<u8, u64>) {
-        if !planted!("handover_resets_slots") {
-            self.slots = Slots::after(sequences);
-        }
+        self.slots = Slots::after(sequences);
     }
 
     /// Continues a crashed client's session. The next operation repeats the one that it had sent under `repeated`.

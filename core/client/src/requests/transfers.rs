@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_schema::codec;
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::request::{Answer, Aside, DataQuery, Header, LogPosition, Request, RequestBody};
-use polyfs_schema::{codec, planted};
 
 use super::context::RequestContext;
 use super::pending::{PAUSE_MAX, PendingRequest};
@@ -49,7 +49,7 @@ pub(super) fn transfer_target(
                     .max(requests.last_progress(regions, env, pending)),
             ) < DROPPED_AFTER
     });
-    if is_pending && !planted!("payload_resent") {
+    if is_pending {
         return None;
     }
     let is_cheap = messages.is_empty() && pending.payload.len() < BULK_BYTES_MIN;
@@ -70,10 +70,7 @@ pub(super) fn hedge_target(
     let overdue = env.links.timeout(original.node, CLIENT_RETRY);
     let is_link_idle = now.since(env.links.last_transfer(original.node)) >= overdue / 2;
     let is_slow = now.since(original.sent) >= if is_link_idle { overdue } else { QUEUED_MAX };
-    if !is_slow
-        || !pending.is_replica_read(env.era.snapshot().is_some())
-        || planted!("slow_read_not_repeated")
-    {
+    if !is_slow || !pending.is_replica_read(env.era.snapshot().is_some()) {
         return None;
     }
     let willing = requests

@@ -53,8 +53,7 @@ pub fn may_have_gap(
             // A sealed chunk stores its holes, so zeros count as absent.
             let is_absent = part.iter().all(|byte| *byte == 0);
             let may_be_padded = part.last() == Some(&0) && !found.stored.contains(page + 1);
-            let may_be_filled =
-                is_behind && part.contains(&0) && !planted!("stale_trusts_stored_pages");
+            let may_be_filled = is_behind && part.contains(&0);
             expected.allocated.contains(page) && (is_absent || may_be_padded || may_be_filled)
         })
 }
@@ -72,7 +71,7 @@ pub fn is_content(
         |(offset, serial): &(u32, u64)| end > *offset && Some(*serial) > found.cleared;
     let differs = found.cleared > Some(expected.change) || expected.clears.iter().any(missed_clear);
     // A clone has no record of its origin's truncations.
-    end <= expected.len && (is_borrowed || !differs || planted!("stale_ignores_truncation"))
+    end <= expected.len && (is_borrowed || !differs)
 }
 
 #[cfg(test)]

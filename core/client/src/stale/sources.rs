@@ -6,7 +6,6 @@ use core::cmp::Reverse;
 use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::stale::SurveyedReplica;
 use polyfs_schema::time::Timestamp;
@@ -46,9 +45,6 @@ impl Sources {
     pub fn new(mut replicas: Vec<(NodeId, SurveyedReplica)>) -> Self {
         // Both halves of a split have a higher epoch than their parent had.
         replicas.compact_sort_by_key(|(_, it)| Reverse((it.region.epoch, it.applied, it.group)));
-        if planted!("stale_reads_oldest_replica") {
-            replicas.reverse();
-        }
         Self(replicas)
     }
 

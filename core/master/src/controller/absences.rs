@@ -8,7 +8,6 @@ use core::time::Duration;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Timestamp;
 
@@ -24,7 +23,7 @@ pub(super) const ABSENCE_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(super) fn is_absence(silence: Duration, before: Option<&Vitals>, after: &Vitals) -> bool {
     let is_upgrade =
         before.is_some_and(|it| it.version != after.version || it.levels != after.levels);
-    silence >= ABSENCE_MIN && (!is_upgrade || planted!("upgrade_counts_as_absence"))
+    silence >= ABSENCE_MIN && !is_upgrade
 }
 
 /// The ends of absences that the replicated state does not have yet.

@@ -6,7 +6,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::writer::CommitCount;
 
@@ -39,9 +38,7 @@ impl History {
         (self.windows, self.reported) = (self.windows.saturating_add(1), now);
         if source != self.steady && self.windows >= STEADY_WINDOWS << self.changes {
             self.steady = source;
-            if !planted!("leader_chases_writers") {
-                self.changes = (self.changes + 1).min(DOUBLINGS_MAX);
-            }
+            self.changes = (self.changes + 1).min(DOUBLINGS_MAX);
         }
     }
 }

@@ -6,7 +6,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec;
 
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::planted;
 
 use super::decide::Plan;
 use super::survey::{GroupSurvey, ReplicaSurvey};
@@ -63,7 +62,7 @@ impl Plan<'_, '_> {
             .filter(|_| info.goal.is_everywhere && self.survey.has_all_heartbeats())
             .filter(may_leave)
             // A new master knows neither the free space nor the machine of an unreachable node.
-            .filter(|held| held.is_alive() || planted!("unreachable_voter_exchanged"))
+            .filter(|held| held.is_alive())
         {
             let others = || voters().filter(|held| held.replica != old.replica);
             let drawbacks = |held: &ReplicaSurvey<'_>| {

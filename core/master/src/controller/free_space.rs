@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 
 use crate::domains::{Domain, Domains};
 
@@ -50,9 +49,6 @@ fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
         let rest = free[skipped..].iter().copied().fold(0, u64::saturating_add);
         rest / (copies - skipped) as u64
     };
-    if planted!("free_space_averaged") {
-        return bound(0);
-    }
     let replicated = (0..copies.min(free.len() + 1)).map(bound).min();
     // Beyond that the cluster is degraded, and writes succeed until a quorum lacks space. Degraded regions are not balanced.
     let even = descending(domains.iter().map(|it| evenly_filled(it)).collect());

@@ -15,7 +15,6 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::placement::PlacementStatus;
-use polyfs_schema::planted;
 use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
@@ -222,11 +221,10 @@ impl Survey<'_> {
     fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for info in self.groups.iter().filter(|info| !info.is_written_off()) {
-            let is_isolated = info.is_sole && !planted!("lost_volume_stops_cluster");
             let Some(leader) = info.leader else {
                 match self.awaits_paced_election(info) {
                     true => tally.electing += 1,
-                    false if is_isolated => tally.isolated += 1,
+                    false if info.is_sole => tally.isolated += 1,
                     false => tally.unavailable += 1,
                 }
                 continue;
@@ -246,7 +244,7 @@ impl Survey<'_> {
                 live * 2 > all,
                 self.controller.stalls.is_stalled(info, self.now),
             );
-            if is_isolated {
+            if info.is_sole {
                 tally.isolated += usize::from(!has_quorum || is_stalled);
             } else {
                 tally.unavailable += usize::from(!has_quorum);

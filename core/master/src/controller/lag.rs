@@ -9,7 +9,6 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::messages::HealthReason;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::survey::{ReplicaSurvey, Survey};
@@ -87,7 +86,7 @@ impl Lag {
 
     /// Whether a voter would delay commits if its group had to rely on it.
     pub(super) fn is_lagging(&self, survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
-        held.votes() && held.serves() && self.is_behind(survey, held) && !planted!("lag_ignored")
+        held.votes() && held.serves() && self.is_behind(survey, held)
     }
 
     /// Whether a voter or a copy lacks entries that are several seconds old.
@@ -112,8 +111,7 @@ impl Lag {
             matched > 0 && target.is_some_and(|it| it.follows_another || matched >= it.index);
         // A voter that was behind when this master took over may have been stuck for any time.
         let behind_since = target.map_or(survey.now, |it| it.since);
-        let is_recent = behind_since.since(survey.controller.since) >= ALIVE_WITHIN
-            || survey.has_all_heartbeats() && planted!("new_master_trusts_stuck_voter");
+        let is_recent = behind_since.since(survey.controller.since) >= ALIVE_WITHIN;
         let is_near = held.is_caught_up && (matched >= last_log || is_recent);
         (has_met_target || is_near) && !self.is_lagging(survey, held)
     }
@@ -121,7 +119,7 @@ impl Lag {
 
 /// A new master does not know since when a voter is far behind, or absent.
 fn has_unknown_lag(survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
-    let is_absent = !held.serves() && !planted!("new_master_forgets_absence");
+    let is_absent = !held.serves();
     match survey.has_all_heartbeats() {
         true => !held.is_caught_up && held.received_bytes() > 0,
         false => !held.is_caught_up || is_absent,

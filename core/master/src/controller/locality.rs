@@ -6,7 +6,6 @@ use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::Setting;
 use polyfs_schema::writer::WriteCount;
@@ -49,7 +48,7 @@ impl History {
             (self.candidate, self.windows) = (result, 0);
         }
         self.windows += 1;
-        if self.windows >= STEADY_WINDOWS || planted!("unsteady_writer_followed") {
+        if self.windows >= STEADY_WINDOWS {
             self.home = result;
         }
     }

@@ -141,9 +141,7 @@ impl Plan<'_, '_> {
             // group would be lost.
             let may_end = target_voters == 1 && may_be_replaced(info, leader, held);
             // An unreachable voter may keep its vote, but no unreachable or lagging replica gets one.
-            held.stays
-                && (held.votes() || is_healthy(held))
-                && (!may_end || planted!("only_vote_for_who_goes"))
+            held.stays && (held.votes() || is_healthy(held)) && !may_end
         };
         let mut fit: Vec<&ReplicaSurvey<'_>> = info.replicas.iter().filter(is_fit).collect();
         let domain = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].domain;
@@ -219,7 +217,7 @@ impl Plan<'_, '_> {
         voters: BTreeSet<ReplicaId>,
     ) {
         let (group, from) = (info.id, leader.report.voters());
-        let directive = match info.goal.is_everywhere && !planted!("demoted_voter_destroyed") {
+        let directive = match info.goal.is_everywhere {
             true => Directive::ReassignVotes {
                 group,
                 from,
@@ -397,5 +395,5 @@ fn may_be_replaced(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSur
 fn can_spare(info: &GroupSurvey<'_>, leader: Leader<'_>, replica: ReplicaId) -> bool {
     let others = info.replicas.iter().filter(|held| held.replica != replica);
     let healthy = others.filter(|held| held.votes() && held.is_caught_up && held.serves());
-    healthy.count() * 2 > leader.voter_count() || planted!("suspect_goes_when_needed")
+    healthy.count() * 2 > leader.voter_count()
 }

@@ -12,7 +12,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::{Level, Levels};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::state::{MasterState, TABLE_MAX};
@@ -64,8 +63,7 @@ impl Mounts {
         let recorded = self.0.iter().filter(|(_, record)| !record.is_unmounted);
         let recorded = recorded.map(|(session, record)| (*session, record.info.as_ref()));
         let unrecorded = live(state).filter(|session| !self.0.contains_key(session));
-        let all = recorded.chain(unrecorded.map(|session| (session, None)));
-        all.filter(|(_, info)| info.is_some() || !planted!("unheard_mount_taken_for_new"))
+        recorded.chain(unrecorded.map(|session| (session, None)))
     }
 
     /// The highest level that every mount is known to support; `None` without mounts.

@@ -8,7 +8,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 
 use super::Liveness;
 use super::decide::Plan;
@@ -43,7 +42,7 @@ impl NodeSurvey<'_> {
             is_awaited: self.is_usable && !self.is_alive() && silence < AWAITED_FOR,
             is_doubtful: is_suspect || self.is_stalled(),
             is_ssd: self.is_ssd,
-            is_often_away: self.is_often_away && !planted!("absences_ignored"),
+            is_often_away: self.is_often_away,
             ..NodeInfo::default()
         }
     }
@@ -193,10 +192,7 @@ impl Plan<'_, '_> {
     /// The last resort for replacing a lost replica: a node that it leaves nearly full, and that receives no other.
     fn pick_nearly_full(&self, load: usize) -> Option<usize> {
         let (survey, info) = (&self.survey, &self.survey.groups[load]);
-        if !info.has_unplaced_member()
-            || !info.is_size_known()
-            || planted!("nearly_full_node_not_refilled")
-        {
+        if !info.has_unplaced_member() || !info.is_size_known() {
             return None;
         }
         let fits = |it: &Vitals| {
@@ -305,11 +301,7 @@ impl Plan<'_, '_> {
         let is_healthy =
             |other: &ReplicaSurvey<'_>| other.is_alive() && other.is_caught_up && !waits(other);
         let mut others = info.replicas.iter().filter(|other| other.site != held.site);
-        waits(held)
-            && info.replicas.len() > 1
-            && info.is_settled()
-            && others.all(is_healthy)
-            && !planted!("stuck_voter_stays")
+        waits(held) && info.replicas.len() > 1 && info.is_settled() && others.all(is_healthy)
     }
 
     fn propose_move(

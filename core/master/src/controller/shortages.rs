@@ -12,7 +12,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
@@ -151,7 +150,7 @@ fn data_fits(survey: &Survey<'_>, site: usize, shortage: &SpaceShortage) -> bool
         vitals.headroom_bytes() / REBUILD_MARGIN_PART,
         |sum, info| Some(sum.saturating_add(info.weight?.bytes)),
     );
-    needed.is_some_and(|bytes| bytes <= shortage.limit_bytes) || planted!("discarded_without_space")
+    needed.is_some_and(|bytes| bytes <= shortage.limit_bytes)
 }
 
 /// P10: whether the group is in no other change, and a healthy quorum has everything that this replica has.
@@ -171,10 +170,7 @@ fn can_discard(survey: &Survey<'_>, info: &GroupSurvey<'_>, held: &ReplicaSurvey
             && survey.controller.silence(survey.now, other.node) <= SILENCE_MAX
     };
     let has_quorum = info.replicas.iter().filter(is_healthy).count() * 2 > leader.voter_count();
-    is_data_region(info)
-        && !is_changing
-        && held.replica != leader.replica
-        && (has_quorum || planted!("discarded_when_needed"))
+    is_data_region(info) && !is_changing && held.replica != leader.replica && has_quorum
 }
 
 /// A voter stays a member until its successor has caught up, like any lost one. A learner can simply be removed.

@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::survey::{GroupSurvey, Survey};
@@ -36,7 +35,7 @@ impl Stalls {
     }
 
     pub(super) fn is_stalled(&self, info: &GroupSurvey<'_>, now: Instant) -> bool {
-        let pending = self.pending(info).filter(|_| !planted!("stall_ignored"));
+        let pending = self.pending(info);
         pending.is_some_and(|(_, since)| now.since(since) >= STALL_MAX)
     }
 

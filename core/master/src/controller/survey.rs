@@ -67,8 +67,7 @@ pub(super) struct TierSurvey {
 
 impl TierSurvey {
     fn new(state: &MasterState, nodes: &[NodeSurvey<'_>], tag: Option<&str>) -> Self {
-        let is_member =
-            |site: &usize| state.has_tag(nodes[*site].id, tag) || planted!("disk_tag_ignored");
+        let is_member = |site: &usize| state.has_tag(nodes[*site].id, tag);
         let sites = Vec::from_iter((0..nodes.len()).filter(is_member));
         let usable = sites
             .iter()
@@ -246,10 +245,7 @@ impl<'a> GroupSurvey<'a> {
     /// Whether its sole voter is unavailable, and only removed volumes read from it. With more replicas, a removed volume
     /// is protected until its purge.
     pub(super) fn is_written_off(&self) -> bool {
-        self.goal.is_abandoned
-            && (self.is_sole || planted!("removed_volume_unprotected"))
-            && self.leader.is_none()
-            && !planted!("removed_volume_degrades")
+        self.goal.is_abandoned && self.is_sole && self.leader.is_none()
     }
 
     /// Whether it has a leader and exactly its target replicas, and the state has their current roles.
@@ -458,20 +454,9 @@ impl<'a> Survey<'a> {
     fn target_voters(&self, goal: Goal, current: usize, handing_over: usize) -> usize {
         let tier = &self.tiers[goal.tier];
         // A node that loses its tag is no reason to shrink either.
-        let enrolled = if planted!("untagged_voter_dropped") {
-            tier.usable
-        } else {
-            self.enrolled + handing_over
-        };
-        let kept = match planted!("dead_voter_dropped") {
-            true => 1,
-            false => (current | 1).min(target_voter_count(goal.voters, enrolled)),
-        };
-        let present = match planted!("grows_with_unreachable_node") {
-            true => tier.usable,
-            false => tier.present,
-        };
-        target_voter_count(goal.voters_in(&tier.topology), present).max(kept)
+        let enrolled = self.enrolled + handing_over;
+        let kept = (current | 1).min(target_voter_count(goal.voters, enrolled));
+        target_voter_count(goal.voters_in(&tier.topology), tier.present).max(kept)
     }
 
     /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A
@@ -508,7 +493,7 @@ impl<'a> Survey<'a> {
             .filter(|member| member.role == Role::Voter);
         let voters = voters.map(|member| member.replica);
         let half = voters.clone().count() / 2;
-        voters.filter(confirms).nth(half).is_some() || planted!("unconfirmed_leader_believed")
+        voters.filter(confirms).nth(half).is_some()
     }
 
     /// Whether a group belongs to a local volume, whose writer is on this node's machine.

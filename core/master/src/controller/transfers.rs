@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::leaders::COOL_DOWN;
@@ -70,6 +69,6 @@ impl TransferAttempts {
             let backoff = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(doublings));
             Some(attempts.last + backoff.min(BACKOFF_MAX))
         });
-        until.is_some_and(|until| now < until) && !planted!("refused_target_named_for_ever")
+        until.is_some_and(|until| now < until)
     }
 }

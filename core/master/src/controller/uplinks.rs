@@ -7,7 +7,6 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::FAST_RATE;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 /// A node loses its leaders only after it has reported a slow uplink for this long.
@@ -55,8 +54,12 @@ impl Uplinks {
 
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, it| {
-            let is_kept = it.is_confirmed() && !planted!("slow_uplink_forgotten");
-            now.since(it.last) < if is_kept { RATE_KEPT } else { GAP_MAX }
+            let kept = if it.is_confirmed() {
+                RATE_KEPT
+            } else {
+                GAP_MAX
+            };
+            now.since(it.last) < kept
         });
     }
 

@@ -397,7 +397,7 @@ fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>, goal: Goal) -> Vec
             && !held.is_blocked
             && survey.controller.sealed.binary_search(&info.id).is_err()
             && held.member.is_some_and(|it| it.matched > 0)
-            && (!survey.controller.lag.is_behind(survey, held) || planted!("lagging_copy_counts"))
+            && !survey.controller.lag.is_behind(survey, held)
     };
     let has_copy = |site: usize| {
         info.replicas

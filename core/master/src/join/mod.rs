@@ -28,7 +28,6 @@ use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{BootNumber, StoreId};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::limits::{BOOTSTRAP_ROUNDS, REQUEST_DEADLINE, WAYPOINT_PING};
-use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request, WaypointId};
 
@@ -506,7 +505,6 @@ impl Join {
                 | Answer::TooLarge => Some(Waiting::Unreachable(name())),
             }
         });
-        let missing = missing.filter(|_| !planted!("founding_without_all_waypoints"));
         let missing = missing.and_then(|w| self.config.waypoints.get(w).cloned());
         if let Some(waiting) = obstacle.or_else(|| missing.map(Waiting::Unreachable)) {
             self.none_rounds = 0;

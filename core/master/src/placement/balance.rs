@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use polyfs_collections::CompactSort as _;
-use polyfs_schema::planted;
 
 use super::{Layout, PlannedMove, sampling};
 
@@ -118,7 +117,6 @@ impl Layout {
         self.groups[group].home == Some(node)
             && !self.is_full(node)
             && self.fill(node) <= HOME_FILL_MAX.max(self.mean) + HOME_FILL_MARGIN
-            && !planted!("local_replica_balanced")
     }
 
     fn is_underfull(&self, node: usize) -> bool {

@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 
 use super::{GroupInfo, Layout, NodeInfo, PlannedMove};
 
@@ -94,7 +93,6 @@ impl Layout {
             (node.is_full && node.has_bound_data
                 || node.is_filling(node.margin()) && known.home != Some(from))
                 && self.yields_to_pools(group, from)
-                && !planted!("full_tier_keeps_metadata")
         };
         self.find_move(group, should_leave, |shift| {
             self.is_harmless(shift)

@@ -8,7 +8,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{NodeId, VolumeId};
-use polyfs_schema::planted;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
 use polyfs_schema::time::Instant;
@@ -88,7 +87,7 @@ pub(super) fn unsealed_pools(state: &MasterState) -> Vec<VolumeId> {
             && it.disks.is_none()
             && !it.is_everywhere
             && it.replicas <= replicas_max;
-        !may_seal && !planted!("sealing_ignores_policy")
+        !may_seal
     });
     pools.into_keys().collect()
 }

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::planted;
 use polyfs_schema::snapshot::{
     Era, Holder, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, Trim, VolumeEra,
 };
@@ -123,9 +122,7 @@ impl SnapshotCatalog {
 
     /// A writable session was opened. It missed the hold of a running attempt, which therefore aborts.
     pub fn session_opened(&mut self, volume: VolumeId) {
-        if let Some(table) = self.0.get_mut(&volume)
-            && !planted!("snapshot_misses_new_session")
-        {
+        if let Some(table) = self.0.get_mut(&volume) {
             table.abort();
         }
     }

@@ -93,7 +93,7 @@ impl Cut {
     pub fn ack(&mut self, session: SessionId, notice: EraNotice, ok: bool) {
         if self.notice() == Some(notice) {
             self.acked.insert(session);
-            self.is_broken |= !ok && !planted!("broken_hold_committed");
+            self.is_broken |= !ok;
         }
     }
 

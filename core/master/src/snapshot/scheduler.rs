@@ -10,7 +10,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::planted;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::{Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, VolumeEra};
 use polyfs_schema::time::{Instant, Now, Timestamp};
@@ -177,12 +176,10 @@ impl Scheduler {
             return true;
         };
         // Older snapshots count too, or masters whose clocks differ would take one at each failover.
-        let is_covered = latest.period == period
-            || (taken.iter().any(|it| interval.period(it.created) == period)
-                && !planted!("schedule_follows_each_clock"));
+        let is_covered =
+            latest.period == period || taken.iter().any(|it| interval.period(it.created) == period);
         // A clock that was set back passes through covered periods.
-        let is_overdue = now.mono.since(latest.seen) >= interval.duration() + GRACE
-            && !planted!("schedule_waits_for_the_clock");
+        let is_overdue = now.mono.since(latest.seen) >= interval.duration() + GRACE;
         !is_covered || is_overdue
     }
 
@@ -208,9 +205,6 @@ impl Scheduler {
             |Rule {
                  keep, mut taken, ..
              }| {
-                if planted!("retention_by_clock") {
-                    taken.compact_sort_by_key(|it| it.created);
-                }
                 taken.truncate(taken.len().saturating_sub(keep));
                 taken
             },

@@ -6,7 +6,6 @@ use core::time::Duration;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{MetaReply, Space};
 use polyfs_schema::snapshot::{SnapshotEntry, SnapshotList, VolumeEra};
 use polyfs_schema::time::Instant;
@@ -90,13 +89,13 @@ impl OldSweep {
     fn detach_pools(&mut self) {
         for list in core::mem::take(&mut self.lists) {
             match list.0.volume.pool() {
-                Some(places) if !planted!("sweep_skips_pools") => self.pools.push(Self {
+                Some(places) => self.pools.push(Self {
                     lists: Vec::from([list]),
                     at: Some((Space::Data, Place(places.start))),
                     cursor: Vec::new(),
                     pools: Vec::new(),
                 }),
-                Some(_) | None => self.lists.push(list),
+                None => self.lists.push(list),
             }
         }
     }

@@ -5,7 +5,6 @@ use alloc::format;
 
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::messages::{Action, Name};
-use polyfs_schema::planted;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::{Holder, VolumeEra};
@@ -122,9 +121,7 @@ fn create(
     let limit = state.catalog.snapshot_limit(origin.volume);
     state.catalog.set_snapshot_limit(created.id, limit);
     let mut pins = BTreeSet::from([origin]);
-    if !planted!("clone_inherits_no_pins") {
-        pins.extend(state.snapshots.pinned_by(Holder::Volume(origin.volume)));
-    }
+    pins.extend(state.snapshots.pinned_by(Holder::Volume(origin.volume)));
     state.snapshots.set_pins(Holder::Volume(created.id), &pins);
     Ok(created.id)
 }
@@ -192,7 +189,6 @@ fn replace(
         .sessions
         .values()
         .any(|it| [old, new].contains(&it.volume) && !it.ended)
-        && !planted!("mounted_volume_restored")
     {
         return Err(VolumeError::Mounted {
             name,

@@ -5,7 +5,6 @@ use core::time::Duration;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeRequest};
 
 use super::{MasterState, writers};
@@ -51,8 +50,7 @@ pub fn retentions(state: &MasterState, contended: &[VolumeId]) -> SortedMap<Sess
         let is_replaced = !written.insert(volume) && is_exclusive;
         // Below that level no region demands a session, and only an exclusive volume keeps other writers away.
         let is_supported = is_exclusive || state.level >= Level::COURTESY;
-        let is_alone = !shared.contains(&volume) && !contended.contains(&volume)
-            || planted!("contended_session_retained");
+        let is_alone = !shared.contains(&volume) && !contended.contains(&volume);
         if is_patient(state, *id) && !is_replaced && !contended.contains(&volume) {
             retentions.insert(*id, PATIENT_RETENTION);
         } else if is_alone && is_supported {

@@ -65,7 +65,7 @@ impl MasterState {
             return Reply::NotFound;
         };
         let is_last = known.replicas.len() == 1;
-        let is_late = known.version != decided_on && !planted!("unplaced_together");
+        let is_late = known.version != decided_on;
         if is_last || is_late || known.replicas.remove(&replica).is_none() {
             return Reply::NotFound;
         }

@@ -8,7 +8,6 @@ use alloc::collections::BTreeMap;
 use polyfs_schema::ids::{BootNumber, NodeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Cause};
-use polyfs_schema::planted;
 
 use super::{MasterState, Node};
 use crate::entry::Reply;
@@ -20,7 +19,7 @@ impl MasterState {
             return Reply::Done;
         }
         let knows = |(id, node): (&NodeId, &Node)| known_by.get(id) >= Some(&node.boot);
-        if !self.nodes.iter().all(knows) && !planted!("level_raised_on_old_reports") {
+        if !self.nodes.iter().all(knows) {
             return Reply::NotFound;
         }
         let from = self.level;

@@ -12,7 +12,6 @@ use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
     ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, Tags, VOTERS_MAX, check_tag,
 };
-use polyfs_schema::planted;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::time::Timestamp;
 
@@ -39,9 +38,7 @@ impl MasterState {
     /// Whether a member is to hold only the non-voting copies for `--replicas all`.
     #[must_use]
     pub fn is_copy_only(&self, node: NodeId) -> bool {
-        self.copy_only.contains(&node)
-            && self.nodes.contains_key(&node)
-            && !planted!("copy_only_node_votes")
+        self.copy_only.contains(&node) && self.nodes.contains_key(&node)
     }
 
     /// The members that may vote and hold any data.
@@ -150,7 +147,7 @@ impl MasterState {
         };
         let is_copy =
             new.boot < node.boot || (new.boot == node.boot && new.process != node.process);
-        if is_copy && !planted!("boot_number_unchecked") {
+        if is_copy {
             return Reply::ComeBackEmpty;
         }
         let id = *id;

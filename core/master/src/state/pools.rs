@@ -122,7 +122,7 @@ impl MasterState {
 
 fn effective_policy(state: &MasterState, owner: VolumeId, default: usize) -> PoolPolicy {
     let mut readers = state.data_readers(owner);
-    if readers.is_empty() || planted!("pool_ignores_its_clones") {
+    if readers.is_empty() {
         readers = BTreeSet::from([owner]);
     }
     let volume = deciding_reader(state, owner, &readers).unwrap_or(owner);
@@ -224,7 +224,7 @@ pub(super) fn check_removable(name: &str, policy: Option<&Policy>) -> Result<(),
 
 /// A volume cannot be mounted while its first region may still be abandoned.
 pub(super) fn check_active(state: &MasterState, volume: VolumeId) -> Result<(), VolumeError> {
-    match state.is_pool_pending(volume) && !planted!("volume_ready_before_its_pool") {
+    match state.is_pool_pending(volume) {
         true => Err(VolumeError::Conflict(name_of(state, volume))),
         false => Ok(()),
     }
@@ -302,8 +302,7 @@ pub(super) fn drop_unused(state: &mut MasterState) {
             .catalog
             .get(*id)
             .is_none_or(|it| it.phase == Phase::Purging)
-            && (state.snapshots.table(*id).snapshots.is_empty()
-                || planted!("borrowed_pool_dropped"))
+            && state.snapshots.table(*id).snapshots.is_empty()
     };
     let unused = Vec::from_iter(state.catalog.pools.keys().copied().filter(is_unused));
     for id in unused {

@@ -3,7 +3,6 @@
 
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
 use super::MasterState;
@@ -12,9 +11,7 @@ use crate::volume::VOLUMES_MAX;
 /// Whether a snapshot keeps the volume from being purged.
 #[must_use]
 pub fn is_retained(state: &MasterState, id: VolumeId) -> bool {
-    state.level >= Level::CLAIMS
-        && state.snapshots.table(id).has_retained()
-        && !planted!("retained_snapshot_purged")
+    state.level >= Level::CLAIMS && state.snapshots.table(id).has_retained()
 }
 
 /// Runs before the catalog applies an entry.
@@ -25,7 +22,6 @@ pub(super) fn check(state: &MasterState, entry: &VolumeEntry) -> Result<(), Volu
         if let VolumeEntry::Create { name, root, .. } | VolumeEntry::CreateWith { name, root, .. } =
             entry
             && catalog.iter().count() >= VOLUMES_MAX
-            && !planted!("volume_limit_ignores_level")
             && !catalog
                 .iter()
                 .any(|(_, it)| it.name == *name && (it.root == *root || it.phase.is_live()))

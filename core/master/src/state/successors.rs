@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{CloneRecord, Phase, VolumeError};
 
@@ -73,10 +72,7 @@ pub(super) fn writer_admitted(state: &mut MasterState, volume: VolumeId) {
         .clones()
         .iter()
         .any(|(id, it)| !it.is_copied && original(state, *id) == Some(volume));
-    if has_successor
-        && !planted!("outdated_copy_replaces_volume")
-        && let Some(mut record) = state.catalog.get(volume).cloned()
-    {
+    if has_successor && let Some(mut record) = state.catalog.get(volume).cloned() {
         record.revision += 1;
         state.catalog.insert(volume, record);
     }

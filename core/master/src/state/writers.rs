@@ -131,7 +131,6 @@ pub fn refusal(state: &MasterState, applicant: &Applicant<'_>) -> Option<WriterR
     };
     let (session, holder) = writable(state, volume)
         .filter(|(id, _)| is_exclusive && !is_own(*id))
-        .filter(|(_, it)| !it.ended || !planted!("writer_admitted_before_regions_refuse"))
         .max_by_key(|(_, it)| !it.ended)?;
     Some(WriterRefusal::Held {
         session,

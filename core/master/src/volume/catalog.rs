@@ -14,7 +14,6 @@ use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::clone::{CloneRecord, CopyProgress, ImportSeal};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::messages::{Action, Name};
-use polyfs_schema::planted;
 use polyfs_schema::pool::{POOLS_MAX, Policy, PoolPhase, PoolRecord};
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
@@ -488,7 +487,7 @@ impl Catalog {
                 event: None,
             });
         }
-        if revision != old.revision && !planted!("volume_revision_unchecked") {
+        if revision != old.revision {
             return Err(VolumeError::Conflict(name));
         }
         if record.phase.is_live() {
@@ -497,7 +496,7 @@ impl Catalog {
             }
         } else if name == DEFAULT_NAME {
             return Err(VolumeError::IsDefault);
-        } else if is_mounted && !planted!("mounted_volume_removed") {
+        } else if is_mounted {
             // Hosts are not replicated: the master that responds adds them.
             return Err(VolumeError::Mounted {
                 name,

@@ -4,7 +4,6 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::volume::VolumeRecord;
 
@@ -35,9 +34,8 @@ impl Expiry {
         let first = now.mono + Duration::from_secs(left).clamp(WAIT_MIN, RETENTION);
         let [earliest, latest] = known.map_or([first, now.mono + RETENTION], |(_, it)| it);
         self.0.insert(id, (record.revision, [earliest, latest]));
-        let is_plausible = now.wall <= purge_at + OVERDUE_MAX || planted!("purge_trusts_any_clock");
-        purge_at <= now.wall && is_plausible && earliest <= now.mono
-            || latest <= now.mono && !planted!("purge_waits_for_the_clock")
+        let is_plausible = now.wall <= purge_at + OVERDUE_MAX;
+        purge_at <= now.wall && is_plausible && earliest <= now.mono || latest <= now.mono
     }
 }
 

@@ -5,7 +5,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{QuotaTable, QuotaUpdate, RegionUsage, Usage, UsageReport};
 
@@ -85,9 +84,9 @@ impl UsageLedger {
 
     /// A report from before a split overlaps those of the children, so only the map's epochs count.
     fn current(&self) -> impl Iterator<Item = (&GroupId, &RegionUsage)> {
-        self.reports.iter().filter(|(group, usage)| {
-            self.epochs.get(group) == Some(&usage.epoch) || planted!("split_usage_counted_twice")
-        })
+        self.reports
+            .iter()
+            .filter(|(group, usage)| self.epochs.get(group) == Some(&usage.epoch))
     }
 
     fn sum(&self, volume: VolumeId, except: &BTreeMap<GroupId, u64>) -> Usage {

@@ -71,9 +71,7 @@ impl Sweep {
         ) = (reply, self.passes.front_mut())
         {
             *from = next.to_vec();
-        } else if held.end < self.places.end
-            && !polyfs_schema::planted!("sweep_stops_at_first_region")
-        {
+        } else if held.end < self.places.end {
             self.at = Place(held.end);
         } else {
             self.at = Place(self.places.start);

@@ -17,7 +17,6 @@ use polyfs_schema::clone::{
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
@@ -153,7 +152,6 @@ impl TreeCopy {
     /// Makes a new copy continue where an earlier one of the same clone was.
     pub fn resume(&mut self, progress: &CopyProgress) {
         self.ready = match &progress.linked {
-            _ if planted!("resumed_clone_forgets_links") => Vec::new(),
             Some(dirs) => Vec::from_iter(
                 dirs.iter()
                     .map(|dir| walk(*dir, Cookie::START, Mode::Links)),
@@ -175,10 +173,7 @@ impl TreeCopy {
     #[must_use]
     pub fn progress(&self) -> Option<CopyProgress> {
         let mut pending = SortedMap::<CopiedDirectory, Cookie>::new();
-        let sent = self
-            .in_flight
-            .values()
-            .filter(|_| !planted!("clone_progress_omits_requests"));
+        let sent = self.in_flight.values();
         for (scope, _) in self.ready.iter().chain(sent) {
             if scope.mode == Mode::Copy {
                 let from = pending.entry(scope.dir).or_insert(scope.from);

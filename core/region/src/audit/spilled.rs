@@ -10,7 +10,6 @@ use polyfs_schema::codec;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
@@ -158,9 +157,7 @@ impl SpilledAudit {
         }
         let mut findings = auditor.check();
         for (dir, _) in Vec::from_iter(live_directories(&auditor)) {
-            if !planted!("fsck_misses_cycles_across_batches") {
-                findings.extend(self.cycle_above(dir, &mut auditor)?);
-            }
+            findings.extend(self.cycle_above(dir, &mut auditor)?);
         }
         Ok(Some(Batch {
             auditor,

@@ -8,6 +8,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{
     Base, CloneQuery, CloneReply, EntryImage, InodeImage, Layout, Listing, Origin,
 };
+use polyfs_schema::codec;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Cookie, Ino, Places};
@@ -16,7 +17,6 @@ use polyfs_schema::records::{BlockRun, Blocks};
 use polyfs_schema::request::{MetaReply, Run};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::stored::Stored as _;
-use polyfs_schema::{codec, planted};
 
 use super::bases;
 use crate::old::SnapshotView;
@@ -56,7 +56,7 @@ pub(crate) fn respond(
             };
             let matches =
                 origin.is_some_and(|it| it.snapshot == snapshot && it.chunk(chunk.number) == chunk);
-            return Ok((matches || planted!("borrowed_read_unchecked")).then_some(MetaReply::Done));
+            return Ok(matches.then_some(MetaReply::Done));
         }
         CloneQuery::Directory {
             snapshot,
@@ -107,7 +107,7 @@ fn listing(
         } else {
             None
         };
-        let image = image.filter(|it| it.inode.nlink == 1 || planted!("clone_splits_hard_links"));
+        let image = image.filter(|it| it.inode.nlink == 1);
         let entry = EntryImage {
             cookie,
             name,
@@ -201,7 +201,7 @@ fn add_runs(
             .preallocated
             .extend([(low, high.min(content.start)), (low.max(content.end), high)]);
         let (first, end) = (low.max(content.start), high.min(content.end));
-        if run.is_borrowed() && !planted!("clone_of_clone_drops_origin") {
+        if run.is_borrowed() {
             let overlapping = inherited
                 .iter()
                 .filter(|base| base.first < end && first < base.end);

@@ -12,7 +12,6 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::MetaReply;
 use polyfs_schema::volume::{BORROWED_CHANGE, chunk_version};
@@ -52,7 +51,7 @@ pub(crate) fn apply(
     volume: VolumeId,
     import: &Import,
 ) -> Imported {
-    if !closed_imports(state)?.admits(volume) && !planted!("import_after_close") {
+    if !closed_imports(state)?.admits(volume) {
         return Ok(Err(FsError::ReadOnly));
     }
     match import {
@@ -114,9 +113,7 @@ fn entries(
         .take_while(|it| places.contains(it.cookie.place(dir)))
     {
         let key = key::entry(dir, new.cookie);
-        if let Some(existing) = record::read::<Entry>(state, "entry", &key)?
-            && !planted!("import_repeated")
-        {
+        if let Some(existing) = record::read::<Entry>(state, "entry", &key)? {
             children.push(existing.child);
             continue;
         }
@@ -166,7 +163,7 @@ fn create(
         change: FIRST_CHANGE,
         content: FIRST_CHANGE,
         fence: fences::last(state)?,
-        cut: (has_tail && !planted!("clone_keeps_tail")).then_some(size),
+        cut: has_tail.then_some(size),
         blocks: image.blocks,
         ..image.inode.clone()
     };

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use polyfs_collections::CompactSort as _;
 use polyfs_schema::erasure::{Layout, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::planted;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::shard_health::HolderState;
 
@@ -141,7 +140,7 @@ impl<'a> RepairRules<'a> {
 
     /// Whether one of these shards would move into a zone that is then crowded.
     fn would_crowd(&self, layout: &Layout, targets: &[(u8, NodeId)]) -> bool {
-        if targets.is_empty() || self.safe_width.is_none() || planted!("repair_crowds_zone") {
+        if targets.is_empty() || self.safe_width.is_none() {
             return false;
         }
         let mut nodes = Vec::from_iter(layout.shards.iter().map(|it| it.node));
@@ -159,7 +158,7 @@ impl<'a> RepairRules<'a> {
 
     /// Moves shards out of crowded zones. If that cannot suffice, it narrows the block once no more nodes are expected.
     fn spread(&self, layout: &Layout, is_deleted: bool) -> Option<Remedy> {
-        if self.safe_width.is_none() || planted!("crowded_zone_kept") {
+        if self.safe_width.is_none() {
             return None;
         }
         let mut nodes = Vec::from_iter(layout.shards.iter().map(|it| it.node));

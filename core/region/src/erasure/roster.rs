@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
-use polyfs_schema::planted;
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
 use polyfs_schema::time::Instant;
 use rand_xoshiro::SplitMix64;
@@ -222,7 +221,7 @@ impl Roster {
     }
 
     fn count_in_zone(&self, of: &Holder, nodes: &[NodeId]) -> usize {
-        if of.zone.is_empty() || planted!("shards_ignore_zones") {
+        if of.zone.is_empty() {
             return 0;
         }
         let holders = nodes.iter().filter_map(|it| self.plan.nodes.get(it));

@@ -7,7 +7,6 @@ use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap};
 use polyfs_schema::erasure::{AttemptId, Block, ErasureOp, Layout, Replacement, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::shard_health::{HolderState, RegionShards, Stripe};
 use polyfs_schema::time::Timestamp;
@@ -145,7 +144,7 @@ impl Surveyor {
         for (id, node) in layout.holders(chunk) {
             let is_missing = self.missing.contains(&id);
             survey.missing.extend(is_missing.then_some(id));
-            if !is_missing || planted!("missing_shard_reported_healthy") {
+            if !is_missing {
                 holders.push(node);
             }
         }
@@ -165,17 +164,14 @@ impl Surveyor {
         chunk: ChunkName,
         block: Block,
     ) {
-        if let Some(pending) = block
-            .pending
-            .filter(|_| !planted!("abandoned_attempt_kept"))
-        {
+        if let Some(pending) = block.pending {
             repairs
                 .abandoned
                 .entry(pending.attempt)
                 .or_default()
                 .push(chunk);
         }
-        let Some(layout) = block.layout.filter(|_| !planted!("repair_skipped")) else {
+        let Some(layout) = block.layout else {
             return;
         };
         let Some((urgency, remedy)) = rules.remedy(chunk, &layout, block.deleted.is_some()) else {
@@ -218,14 +214,12 @@ impl Surveyor {
                 let after = policies[&it.chunk.volume()];
                 // A mark from a wrong clock has an unknown age. Sealing too early costs only an unseal.
                 let cold_at = |since: Timestamp| match since.is_far_after(self.now + after) {
-                    true if !planted!("future_idle_mark_awaited") => self.now,
-                    _ => since + after,
+                    true => self.now,
+                    false => since + after,
                 };
                 match it.idle_since.map(cold_at) {
                     None => unmarked.push(it.chunk),
-                    Some(at) if at <= self.now || planted!("warm_chunk_sealed") => {
-                        cold.push(it.chunk)
-                    }
+                    Some(at) if at <= self.now => cold.push(it.chunk),
                     Some(at) => survey.cold_at = Some(survey.cold_at.unwrap_or(at).min(at)),
                 }
             }

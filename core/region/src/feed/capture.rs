@@ -135,11 +135,7 @@ impl Effects {
                 marks::set(state, Writer { ino, session }, now)?;
             }
         }
-        for ino in self
-            .fenced
-            .into_iter()
-            .filter(|_| !planted!("feed_takeover_unlogged"))
-        {
+        for ino in self.fenced {
             marks::abandon_all(state, ino, now)?;
             // A mount log has no marks, and the former writer may have overwritten chunks.
             marks::log_fence(state, ino, now)?;

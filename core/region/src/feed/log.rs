@@ -155,7 +155,7 @@ pub(super) fn append_to(
 
 fn has_session(state: &dyn KvRead, volume: VolumeId, time: Timestamp) -> Result<bool, KvError> {
     let stored: Option<ChangeRecord> = record::read(state, "change", &key::change(volume, time))?;
-    Ok(stored.is_some_and(|it| it.session.is_some()) && !planted!("mark_hides_writer"))
+    Ok(stored.is_some_and(|it| it.session.is_some()))
 }
 
 fn delete(
@@ -229,7 +229,7 @@ pub(crate) fn page(
     head: &LogHead,
     after: Timestamp,
 ) -> Result<FeedReply, KvError> {
-    if !(head.since..=head.last).contains(&after) && !planted!("feed_gap_unreported") {
+    if !(head.since..=head.last).contains(&after) {
         return Ok(FeedReply::Gap);
     }
     let stored = scan(state, volume, after, PAGE_RECORDS)?;

@@ -103,7 +103,7 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         // A local read. Even if this leader was deposed unawares, its state has everything that was committed at its last
         // read index, and the reader's lease has kept others from changing the file since.
         RequestBody::DataQuery(DataQuery::Read { led: Some(led), .. })
-            if led == cx.env.leadership() || planted!("led_by_anyone") =>
+            if led == cx.env.leadership() =>
         {
             queries::run(parts, cx, Query::new(asker, incoming.request))?;
         }

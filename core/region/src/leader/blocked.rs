@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::planted;
 use polyfs_schema::request::Refusal;
 use polyfs_schema::txn::TxnId;
 
@@ -36,11 +35,7 @@ impl Blocked {
     /// Takes the waiters that met the intent before the job `before` started.
     pub(super) fn take_before(&mut self, env: &mut Env, txn: TxnId, before: Token) -> Vec<Parked> {
         let waiters = self.0.entry(txn).or_default();
-        let count = if planted!("old_outcome_believed") {
-            waiters.len()
-        } else {
-            waiters.partition_point(|waiter| *waiter < before)
-        };
+        let count = waiters.partition_point(|waiter| *waiter < before);
         let later = waiters.split_off(count);
         let taken = self.take(env, txn);
         if !later.is_empty() {

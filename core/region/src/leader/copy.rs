@@ -8,7 +8,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, ChunkRange, DataOp, DataQuery, Refusal, Request, RequestBody,
 };
@@ -139,10 +138,6 @@ pub(super) fn on_source_read(
             offset,
         });
         return Next::Admit(incoming(request, bytes));
-    }
-    if planted!("failed_copy_unlogged") {
-        env.respond(asker, Answer::Data(Err(FsError::Stale)));
-        return Next::Done;
     }
     Next::LogFailure(incoming(request, Bytes::new()))
 }

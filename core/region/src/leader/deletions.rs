@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::request::ChunkName;
 
 use crate::garbage;
@@ -76,9 +75,9 @@ impl Deletions {
         let pool = batch.first().and_then(|it| it.place().pool());
         if has_succeeded {
             self.failing.remove(&pool);
-        } else if pool.is_some() && !planted!("reclaim_waits_for_lost_pool") {
+        } else if pool.is_some() {
             self.failing.insert(pool, false);
-        } else if !planted!("reclaim_stuck_at_the_first") {
+        } else {
             self.cursor = self.full_at.or(self.cursor);
         }
         let was_last = self.awaited.remove(&pool) && self.awaited.is_empty();

@@ -95,9 +95,7 @@ impl Directories {
             );
         }
         let session = query.request.header.session;
-        if let Some(lease) = dir_lease::foreign(cx.state, session, inos.iter().copied())?
-            && !planted!("query_ignores_dir_lease")
-        {
+        if let Some(lease) = dir_lease::foreign(cx.state, session, inos.iter().copied())? {
             self.wait(cx.env, delegations, &lease, Job::Query(query));
             return Ok(None);
         }
@@ -220,10 +218,7 @@ impl Directories {
             }
             DeferredReply::Reserved(_) | DeferredReply::Released { .. } => {}
         }
-        if !viewed.is_empty()
-            && !planted!("dir_lease_beside_views")
-            && !planted!("view_not_recalled")
-        {
+        if !viewed.is_empty() && !planted!("view_not_recalled") {
             return Ok(Applied::Seen(viewed));
         }
         Ok(applied)
@@ -264,8 +259,7 @@ pub(super) fn beside_inherited_views(cx: &LeaseContext<'_>, operation: &Operatio
     else {
         return None;
     };
-    let waits = cx.inheritance.awaits_others(operation.header.session)
-        && !planted!("leases_ahead_of_inherited_views");
+    let waits = cx.inheritance.awaits_others(operation.header.session);
     dirs.first().copied().filter(|_| waits)
 }
 

@@ -12,7 +12,6 @@ use polyfs_schema::ids::{GroupId, Renewal, SessionId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Place, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataQuery, Header, Leadership, LogPosition, MetaQuery, Refusal,
 };
@@ -153,7 +152,7 @@ impl Env {
         state: &dyn KvRead,
         header: &Header,
     ) -> Result<(), KvError> {
-        if header.seen.is_far_after(self.now.wall) && !planted!("late_leader_sets_clock_back") {
+        if header.seen.is_far_after(self.now.wall) {
             self.is_clock_behind = clock::is_ahead(state, self.now.wall)?;
         }
         Ok(())

@@ -10,7 +10,6 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::place::Place;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Instant;
@@ -82,9 +81,7 @@ impl EraGate {
         mut incoming: Incoming,
     ) -> Result<EraCheck, KvError> {
         let body = &incoming.request.body;
-        let snapshot = body
-            .snapshot()
-            .filter(|_| !planted!("snapshot_read_raises_no_era"));
+        let snapshot = body.snapshot();
         let Some(needed) = body.stamp().or(snapshot.map(VolumeEra::next)) else {
             return Ok(EraCheck::Passed(incoming));
         };
@@ -171,7 +168,6 @@ pub(super) fn vote(
     if let (CommandBody::Prepare { steps, .. }, TxnReply::Prepared) = (body, &reply)
         && let Some(here) = era::of_steps(state, steps)?
         && env.prepare_era(asker) != Some(here.era)
-        && !planted!("prepare_ignores_era")
     {
         return Ok(TxnReply::LaterEra(here));
     }

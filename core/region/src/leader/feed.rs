@@ -6,7 +6,6 @@ use polyfs_schema::feed::{FeedOp, FeedQuery, FeedQueryKind, FeedReply};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaReply, Refusal, Space};
 
 use super::closes::Closes;
@@ -61,7 +60,7 @@ fn prerequisite(cx: &LeaseContext<'_>, request: &FeedQuery) -> Result<Option<Fee
     if head.map_or(starts, |head| head.renewed + RENEWAL < cx.env.now.wall) {
         return Ok(Some(FeedOp::Start(request.volume)));
     }
-    if !starts || request.volume.is_mount_log() || planted!("feed_start_ignores_leases") {
+    if !starts || request.volume.is_mount_log() {
         return Ok(None);
     }
     let unmarked = cx.marks.unmarked(cx.state, cx.leases)?;
@@ -72,7 +71,7 @@ fn prerequisite(cx: &LeaseContext<'_>, request: &FeedQuery) -> Result<Option<Fee
 pub(super) fn review(cx: &mut LeaseContext<'_>, is_clock_steady: bool) -> Result<(), KvError> {
     for volume in log::volumes(cx.state, usize::MAX)? {
         let head = log::active(cx.state, volume)?;
-        if head.is_some() && !is_clock_steady && !planted!("feed_expires_at_clock_jump") {
+        if head.is_some() && !is_clock_steady {
             continue;
         }
         if head.is_some_and(|it| it.renewed.is_far_after(cx.env.now.wall)) {

@@ -16,7 +16,6 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::LOCK_NOTICE_FIRST;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, LeaseKind, MetaOp, MetaReply, RecallKind};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{LockKind, LockRange};
@@ -136,7 +135,6 @@ impl LockWaiters {
                 record.test(it.owner, it.wanted),
                 Outcome::Replied(Ok(MetaReply::Lock(Some(_))))
             ) && !it.is_notified
-                && !planted!("lock_waiter_not_notified")
         };
         let woken = waiters.iter_mut().filter(may_succeed).take(NOTICES_MAX);
         for (rank, waiter) in woken.enumerate() {

@@ -8,7 +8,6 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Header, LeaseKind, MetaOp, Refusal, Request, RequestBody};
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
@@ -140,7 +139,7 @@ pub(super) fn propose_if_leased(
     } else if cx.inheritance.awaits(session) {
         // The session may still reassert the lease.
         cx.env.refuse(asker, Refusal::Busy);
-    } else if confirmed || planted!("no_lease_unconfirmed") {
+    } else if confirmed {
         // The refusal is logged. The client reacquires the lease and continues, and a late duplicate must not undo that work.
         let body = CommandBody::Unleased { ino };
         propose(parts, cx, Operation { body, ..operation }, Vec::new())?;

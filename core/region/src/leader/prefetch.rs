@@ -111,8 +111,7 @@ fn listing(
     let stat = MetaQuery::GetAttr { ino: dir };
     let is_hidden = |ino| -> Result<bool, KvError> {
         let lease = dir_lease::covering(state, ino)?;
-        Ok(lease.is_some_and(|it| Some(it.holder.session) != holder)
-            && !planted!("prefetch_ignores_dir_lease"))
+        Ok(lease.is_some_and(|it| Some(it.holder.session) != holder))
     };
     let read = |part| query::meta(state, part, &[], header.session);
     let (false, Ok(inode), Ok(MetaReply::Entries { mut entries, end })) =

@@ -10,7 +10,6 @@ use polyfs_schema::command::{Command, CommandBody};
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CALL_DEADLINE;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ContentOp, MetaOp, SlotUse};
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{Allowance, QuotaSource, Usage};
@@ -100,9 +99,7 @@ impl QuotaGate {
             Allowance::Unlimited => FREE,
             Allowance::Unknown => Ok(Verdict::Retry),
             Allowance::Left(left)
-                if change == Some(&ContentOp::OpenTail)
-                    && left.bytes < TAIL_HEADROOM_BYTES
-                    && !planted!("tail_opened_near_quota") =>
+                if change == Some(&ContentOp::OpenTail) && left.bytes < TAIL_HEADROOM_BYTES =>
             {
                 Ok(Verdict::Refuse)
             }
@@ -134,7 +131,7 @@ impl QuotaGate {
     ) -> Verdict {
         let reserved = self.reserved.values().filter(|(of, _)| *of == volume);
         let left = reserved.fold(left, |left, (_, usage)| left.minus(*usage));
-        if growth.minus(left) == Usage::default() || planted!("quota_unchecked") {
+        if growth.minus(left) == Usage::default() {
             self.waiting.remove(&request);
             return Verdict::Admit(Some((volume, growth)));
         }

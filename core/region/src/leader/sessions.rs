@@ -2,7 +2,6 @@
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Renewal, SessionId};
-use polyfs_schema::planted;
 
 /// The two highest renewal numbers received from a session. They need not be consecutive.
 #[derive(Clone, Copy, Debug)]
@@ -21,14 +20,9 @@ pub(super) struct Sessions {
 impl Sessions {
     pub(super) fn note_renewal(&mut self, session: SessionId, renewal: Renewal) {
         // The predecessor of the first number received is unknown, so any lower number may be arbitrarily old.
-        let previous = if planted!("old_renewals_welcome") {
-            Renewal::default()
-        } else {
-            renewal
-        };
         let known = self.renewals.entry(session).or_insert(Renewals {
             newest: renewal,
-            previous,
+            previous: renewal,
         });
         if renewal > known.newest {
             (known.newest, known.previous) = (renewal, known.newest);

@@ -9,7 +9,6 @@ use polyfs_schema::command::TxnFailure;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTENT_LIFE;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::planted;
 use polyfs_schema::request::{Header, MetaOp};
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::txn::{Decision, Step, TxnId};
@@ -83,7 +82,7 @@ impl Txn {
         let (hold, check) = target_steps(self.op.as_ref()?)?;
         let (next, step) = match (stage, &self.failure) {
             (Stage::Prepare, Some(TxnFailure::Error(FsError::NotEmpty)))
-                if !own.covers(hold.places()) && !planted!("not_empty_unconfirmed") =>
+                if !own.covers(hold.places()) =>
             {
                 (Stage::HoldTarget, hold)
             }

@@ -11,7 +11,6 @@ use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureQuery, ErasureReply};
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, ChunkName, DataOp, DataQuery, DataReply, Header, Refusal, RequestBody,
 };
@@ -58,7 +57,7 @@ impl UnsealGate {
         };
         let chunk = *chunk;
         let block = sealed::must_unseal(state, op, write.payload.len())?;
-        if self.0.contains_key(&chunk) && (block.is_some() || !planted!("write_overtakes_unseal")) {
+        if self.0.contains_key(&chunk) {
             if let Some(refused) = self.enqueue(chunk, write) {
                 env.refuse(refused, Refusal::Busy);
             }

@@ -326,12 +326,8 @@ impl ViewTable {
         session: SessionId,
         generation: u64,
     ) -> Vec<ViewKey> {
-        let upto = match planted!("later_views_forgotten") {
-            true => u64::MAX,
-            false => generation,
-        };
         for table in [&mut self.young, &mut self.old] {
-            table.retain(|(_, holder), of| *holder != session || *of > upto);
+            table.retain(|(_, holder), of| *holder != session || *of > generation);
         }
         let kept = |ino: &Ino| self.holders(*ino).contains_key(&session);
         let answered = |(ino, holder): &&ViewKey| *holder == session && !kept(ino);

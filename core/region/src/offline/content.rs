@@ -10,7 +10,6 @@ use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::snapshot::Era;
@@ -55,9 +54,7 @@ pub(super) fn adopt_newer_chunks(
                     continue;
                 }
                 undelete(state, &chunk)?;
-                if let Some(record) = data::chunk(state, &chunk)?.filter(|it| it.written)
-                    && !planted!("recovery_hides_newer_chunks")
-                {
+                if let Some(record) = data::chunk(state, &chunk)?.filter(|it| it.written) {
                     // The write may be uncommitted. An edit has the region rebuilt from this replica, even if it has a quorum.
                     data::put(state, &chunk, record)?;
                     let ChunkName { ino, number, .. } = chunk;
@@ -117,9 +114,6 @@ pub(super) fn replace_missing_chunks(
         let mut scan = Scan::of(Kind::Run, region.places);
         while let Some((key, value)) = scan.next(state)? {
             let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
-            if !run.written && !run.is_borrowed() && planted!("recovery_trusts_unwritten_runs") {
-                continue;
-            }
             let Some(inode) = inode::get(state, ino)?.filter(|it| !is_dropped(data, it.volume))
             else {
                 continue;
@@ -244,9 +238,6 @@ fn rename(
     (ino, numbers): (Ino, Range<u64>),
     version: u64,
 ) -> Result<(), KvError> {
-    if planted!("recovery_leaves_missing_chunks") {
-        return Ok(());
-    }
     let placeholder = Some((version, true));
     let former = runs::rewrite(home, ino, numbers.start, numbers.end, |_| placeholder)?;
     // A read may have left a fence under the old name.

@@ -13,7 +13,6 @@ use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Ino, Place};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
@@ -157,9 +156,7 @@ fn for_each_file(
                 }
             }
             // A time from before the clock was set back is later than every entry, and so proves no missed write.
-            let is_misdated = was_set_back
-                && clock.is_some_and(|it| inode.ctime.is_far_after(it))
-                && !planted!("recovery_trusts_future_times");
+            let is_misdated = was_set_back && clock.is_some_and(|it| inode.ctime.is_far_after(it));
             // The region stamps a truncation or a preallocation with its own clock, and a mount stamps a write.
             let was_written_last = !is_preallocated
                 && !is_misdated
@@ -216,7 +213,7 @@ fn mark_chunk(
     chunk: &ChunkName,
     evidence: Evidence,
 ) -> Result<(), KvError> {
-    if !evidence.pages || planted!("missed_appends_read_as_zeros") {
+    if !evidence.pages {
         return Ok(());
     }
     let following = file.chunks.partition_point(|it| it.number <= chunk.number);

@@ -15,7 +15,6 @@ use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_state::Volume;
 use polyfs_schema::place::{Ino, Place, Places, Salt};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run, Space};
 use polyfs_schema::snapshot::{RegionEra, VolumeEra};
@@ -213,10 +212,8 @@ pub fn repair_spilling(
             old::preserving(state, |state| session::end(state, id, false))?;
         }
         for (&volume, known) in &context.eras {
-            if !planted!("recovery_keeps_stale_eras") {
-                let era = known.era;
-                era::raise(state, VolumeEra { volume, era })?;
-            }
+            let era = known.era;
+            era::raise(state, VolumeEra { volume, era })?;
         }
         earlier.push(state.edits.clone());
     }
@@ -226,9 +223,7 @@ pub fn repair_spilling(
     let damaged = content::replace_missing_chunks(meta, data, context)?;
     let mut paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs, scratch)?;
     for (draft, earlier) in meta.iter_mut().zip(earlier) {
-        if !planted!("recovery_alters_snapshots") {
-            draft.preserve_since(earlier)?;
-        }
+        draft.preserve_since(earlier)?;
     }
     let mut paths_of = |files: BTreeSet<Ino>| -> Result<Vec<_>, KvError> {
         files.into_iter().map(|ino| paths.of(ino)).collect()
@@ -259,7 +254,7 @@ fn recover_tails(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), K
     for Draft { region, state } in meta {
         for tail in open_tail::list(state)? {
             let ino = tail.chunk.ino;
-            if region.places.contains(ino.place()) && !planted!("recovery_leaves_tails_open") {
+            if region.places.contains(ino.place()) {
                 let end = match is_dropped(data, tail.chunk.volume()) {
                     true => None,
                     false => open_tail::end(&at(data, tail.chunk.place())?.state, &tail.chunk)?,
@@ -311,9 +306,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), 
                 let serial = tail_clears::last_applied(state, &chunk)?;
                 let change =
                     change.max(serial.map_or(0, |it| it.saturating_add(1).min(SERIAL_MAX)));
-                if !planted!("recovery_reuses_chunk_names") {
-                    retire_version(&mut at(meta, chunk.ino.place())?.state, chunk.ino, change)?;
-                }
+                retire_version(&mut at(meta, chunk.ino.place())?.state, chunk.ino, change)?;
                 if kind == Kind::Chunk
                     && let seen = decode::<data::Chunk>(&value)?.fence
                     && seen != lost::GUARD_FENCE

@@ -9,7 +9,6 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::erasure::{Block, ContentHash, Layout, SealCounters, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::kv::{KvError, KvRead as _};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::recovery::HeldShards;
 use polyfs_schema::request::ChunkName;
@@ -140,13 +139,12 @@ impl SurvivingShards {
                     self.list(node, id, hash);
                 }
             }
-            if is_rebuilt && !planted!("recovery_ignores_moved_shards") {
+            if is_rebuilt {
                 self.relink(chunk, &mut layout);
             }
             let resealed = self.resealed.as_ref().filter(|_| is_rebuilt);
             if let Some(later) = resealed.and_then(|it| it.get(&(chunk, layout.hash)))
                 && !self.can_decode(chunk, &layout)
-                && !planted!("recovery_ignores_resealed_blocks")
             {
                 layout = later.clone();
             }
@@ -187,8 +185,7 @@ impl SurvivingShards {
             surviving += usize::from(is_named || has_copy);
             has_data |= !is_named && has_copy && index < layout.data_shards;
         }
-        (has_data || surviving >= usize::from(layout.data_shards))
-            && !planted!("recovery_drops_unnamed_shards")
+        has_data || surviving >= usize::from(layout.data_shards)
     }
 
     /// The number of surviving shards of a later encoding.

@@ -11,7 +11,6 @@ use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::old_pages::{OldChunk, OldChunkRecord};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::VolumeEra;
@@ -27,9 +26,7 @@ pub(super) fn mark(
     data: &mut [Draft<'_>],
     context: &RepairContext,
 ) -> Result<(), KvError> {
-    if context.level < Level::LOST_RANGES
-        || data.iter().all(|it| matches!(it.is_lost(), Ok(false)))
-        || planted!("snapshots_trust_unwritten_runs")
+    if context.level < Level::LOST_RANGES || data.iter().all(|it| matches!(it.is_lost(), Ok(false)))
     {
         return Ok(());
     }

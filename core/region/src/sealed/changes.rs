@@ -64,8 +64,7 @@ fn admit(
         && parts
             .iter()
             .any(|&(offset, len)| offset == 0 && len >= layout.length);
-    let is_shared = is_read_before(state, chunk, era::of(state, chunk.volume())?.era)?
-        && !planted!("overwrite_drops_shared_block");
+    let is_shared = is_read_before(state, chunk, era::of(state, chunk.volume())?.era)?;
     Ok(if replaces_block && !is_shared {
         Admission::Write
     } else {
@@ -165,10 +164,7 @@ pub(crate) fn before_delete(state: &mut dyn Kv, chunk: &ChunkName) -> Result<boo
         return Ok(false);
     };
     let era = era::of(state, chunk.volume())?.era;
-    if stage == Stage::Sealed
-        && is_read_before(state, chunk, era)?
-        && !planted!("snapshot_drops_layout")
-    {
+    if stage == Stage::Sealed && is_read_before(state, chunk, era)? {
         records::update(state, *chunk, |it| it.deleted = Some(era))?;
         return Ok(true);
     }
@@ -184,7 +180,6 @@ pub(crate) fn sweep(state: &mut dyn Kv, cursor: &[u8]) -> Result<Option<Vec<u8>>
     for (chunk, block) in &batch {
         if let Some(era) = block.deleted
             && !is_read_before(state, chunk, era)?
-            && !planted!("blocks_not_swept")
         {
             records::remove(state, *chunk)?;
             crate::lost::release(state, chunk)?;

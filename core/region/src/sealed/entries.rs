@@ -12,7 +12,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, ChunkName, DataReply};
 use polyfs_schema::time::Timestamp;
 
@@ -117,7 +116,7 @@ pub(super) fn pending(
         layout, pending, ..
     } = records::block(state, &chunk)?.unwrap_or_default();
     Ok(pending
-        .filter(|it| it.attempt == attempt || planted!("stale_attempt_finishes"))
+        .filter(|it| it.attempt == attempt)
         .map(|it| (it, layout)))
 }
 
@@ -160,9 +159,7 @@ fn seal(state: &mut dyn Kv, chunk: ChunkName, layout: &Layout) -> Result<bool, K
     records::update(state, chunk, |it| {
         (it.layout, it.pending) = (Some(layout.clone()), None)
     })?;
-    if !planted!("seal_keeps_pages") {
-        state.delete_chunk(&chunk)?;
-    }
+    state.delete_chunk(&chunk)?;
     Ok(true)
 }
 
@@ -185,7 +182,6 @@ fn unseal(
         it.attempt == attempt
             && it.length as usize == payload.len()
             && it.hash == ContentHash::of(payload)
-            || planted!("unseal_unchecked")
     };
     let block = records::block(state, &chunk)?.unwrap_or_default();
     if !block.layout.is_some_and(is_this_block) {

@@ -90,9 +90,7 @@ fn owners(state: &dyn KvRead, shards: &[ShardId]) -> Result<Vec<Ownership>, KvEr
         let block = records::block(state, &shard.chunk)?.unwrap_or_default();
         found.push(if block.owned(shard.chunk).any(|(id, _)| id == *shard) {
             Ownership::Owned
-        } else if places.contains(shard.chunk.place())
-            || polyfs_schema::planted!("split_releases_shards")
-        {
+        } else if places.contains(shard.chunk.place()) {
             Ownership::Released
         } else {
             Ownership::Elsewhere

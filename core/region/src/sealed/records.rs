@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::erasure::{AttemptId, Block, Layout, SealCounters};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored;
@@ -66,7 +65,7 @@ pub(super) fn update(
     let mut after = before.clone();
     change(&mut after);
     let kept: Vec<_> = after.owned(chunk).collect();
-    if before.owned(chunk).any(|it| !kept.contains(&it)) && !planted!("shard_release_uncounted") {
+    if before.owned(chunk).any(|it| !kept.contains(&it)) {
         let mut counters = counters(state)?;
         counters.releases += 1;
         record::write(state, &key::seal_counters(), &counters)?;

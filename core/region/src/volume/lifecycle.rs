@@ -95,9 +95,7 @@ fn create_root(
 /// A coordinator keeps its record until every participant has applied the commit.
 fn is_drained(state: &dyn KvRead, places: Places) -> Result<bool, KvError> {
     for record in txn::records(state, places)? {
-        if session::is_over(state, record.txn.session)?
-            && !polyfs_schema::planted!("purge_ignores_transactions")
-        {
+        if session::is_over(state, record.txn.session)? {
             return Ok(false);
         }
     }

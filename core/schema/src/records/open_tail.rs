@@ -29,7 +29,7 @@ impl OpenTail {
     /// The file's least size and its mtime according to `end`, unless that belongs to another opening.
     #[must_use]
     pub fn appended(&self, end: Option<TailEnd>) -> Option<(u64, Timestamp)> {
-        let end = end.filter(|it| it.id == self.id || crate::planted!("earlier_tail_end_used"))?;
+        let end = end.filter(|it| it.id == self.id)?;
         let size = self.start().saturating_add(end.offset.into());
         Some((size.min(self.size_max()), end.mtime))
     }

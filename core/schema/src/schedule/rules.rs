@@ -6,7 +6,6 @@ use core::fmt;
 use core::time::Duration;
 
 use crate::ids::VolumeId;
-use crate::planted;
 use crate::schedule::{Interval, Schedule};
 use crate::snapshot::SNAPSHOTS_MAX;
 use crate::snapshot::{NewSnapshot, SnapshotInfo};
@@ -46,9 +45,6 @@ impl SnapshotInfo {
     /// The interval for which a schedule took this snapshot. `None` for a manual one, whatever its name.
     #[must_use]
     pub fn interval(&self) -> Option<Interval> {
-        if planted!("schedule_trusts_names") && self.name.starts_with("auto-1h-") {
-            return Some(Interval(3600));
-        }
         let interval = Interval(self.nonce.try_into().ok()?);
         self.name
             .starts_with(&format!("auto-{interval}-"))

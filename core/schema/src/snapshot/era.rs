@@ -16,7 +16,7 @@ impl RegionEra {
     /// The newest snapshot before `end` that may exist.
     #[must_use]
     pub fn newest_before(&self, end: Era) -> Option<Era> {
-        if end > self.list.until && !planted!("sweep_ignores_later_eras") {
+        if end > self.list.until {
             return Some(Era(end.0 - 1));
         }
         self.list.kept.range(..end).next_back().copied()

@@ -35,7 +35,7 @@ impl SnapshotTable {
         settings: VolumeSettings,
         name: Option<&str>,
     ) -> Option<Vec<SnapshotName>> {
-        let is_on = settings.shows_snapshots() || crate::planted!("snapshot_dir_always_on");
+        let is_on = settings.shows_snapshots();
         let all = self.snapshots.values();
         let shown = all.filter(|it| name.is_none_or(|name| name == it.name) && !it.is_internal());
         let entry = |it: &SnapshotInfo| SnapshotName {

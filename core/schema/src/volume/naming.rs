@@ -5,7 +5,6 @@
 
 use crate::ids::VolumeId;
 use crate::place::{Bucket, Ino, Place};
-use crate::planted;
 use crate::request::{ChunkName, Run};
 
 const TAGGED: u64 = 1 << 63;
@@ -56,7 +55,7 @@ impl ChunkName {
 
 /// The version of the chunks that a file allocates at a change number.
 pub fn chunk_version(volume: VolumeId, change: u64) -> u64 {
-    if volume == VolumeId::DEFAULT || planted!("chunk_volume_untagged") {
+    if volume == VolumeId::DEFAULT {
         return change;
     }
     TAGGED | u64::from(volume.0) << CHANGE_BITS | change & CHANGE_MASK

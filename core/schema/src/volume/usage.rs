@@ -100,7 +100,7 @@ pub struct Tally(BTreeMap<VolumeId, [i128; 2]>);
 impl Tally {
     /// Counts a change to one inode; `None` where it does not exist.
     pub fn replace(&mut self, before: Option<(VolumeId, Usage)>, after: Option<(VolumeId, Usage)>) {
-        if before == after || (after.is_none() && crate::planted!("freed_inode_still_charged")) {
+        if before == after {
             return;
         }
         for (inode, sign) in [(before, -1), (after, 1)] {

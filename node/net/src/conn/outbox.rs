@@ -12,7 +12,6 @@ use polyfs_replication::congestion::Window;
 use polyfs_schema::limits::{
     BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX, SHORT_BYTES_MAX,
 };
-use polyfs_schema::planted;
 use polyfs_schema::relay::TunnelMessage;
 use polyfs_schema::time::Instant;
 
@@ -236,8 +235,7 @@ impl Outbox {
         self.next_frame += 1;
         let payload_bytes = bytes - frame.header.len();
         let is_short = matches!(channel, Channel::Calls | Channel::Replies)
-            && payload_bytes <= SHORT_BYTES_MAX
-            && !planted!("short_frames_wait_in_line");
+            && payload_bytes <= SHORT_BYTES_MAX;
         let is_own = |it: &Queue| (it.channel, it.is_short) == (channel, is_short);
         let at = self.bulk.iter().position(is_own).unwrap_or(self.bulk.len());
         if at == self.bulk.len() {
@@ -254,7 +252,7 @@ impl Outbox {
         queue
             .frames
             .push_back(Fragmenter::new(self.next_frame, frame));
-        if carries_commit(message, payload_bytes) && !planted!("commits_get_no_extra_turns") {
+        if carries_commit(message, payload_bytes) {
             queue.urgent = queue.frames.len();
         }
         Ok(())

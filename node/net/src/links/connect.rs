@@ -12,7 +12,6 @@ use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX};
-use polyfs_schema::planted;
 use polyfs_schema::security::{Principal, TlsMode};
 
 use super::Links;
@@ -268,7 +267,7 @@ impl<R: Runtime> Links<R> {
         let copy = peer
             .identity
             .is_some_and(|known| known.store != identity.store || known.boot.0 > identity.boot.0);
-        if copy && !planted!("copies_welcome") {
+        if copy {
             return Err(HelloRefusal::Copy(self.me().node));
         }
         peer.identity = Some(identity);

@@ -13,7 +13,6 @@ use polyfs_replication::route::Input;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
-use polyfs_schema::planted;
 use polyfs_schema::relay::{Endpoint, Routes, TunnelId, TunnelMessage, relayed_principal};
 use polyfs_schema::security::Principal;
 
@@ -222,7 +221,7 @@ impl<R: Runtime> Links<R> {
         // A host that loses large packets must not get one new connection after another. Each would carry heartbeats until it
         // stalled too, and so keep the host's leaders in place.
         let live = self.inner.peers.lock().get(&to)?.live();
-        let is_padded = live.is_some() && !planted!("offers_ignore_large_packets");
+        let is_padded = live.is_some();
         let padding = Bytes::from_static(&ECHO[..if is_padded { PADDING_BYTES } else { 0 }]);
         let mut tunnel = self.open_tunnel(&conn, TunnelMessage::Open { to }, padding)?;
         match tunnel.next().await?.0 {

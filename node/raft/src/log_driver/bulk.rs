@@ -11,7 +11,6 @@ use polyfs_schema::command::{CommandBody, LoggedCommand};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
-use polyfs_schema::planted;
 use polyfs_schema::request::DataOp;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Instant;
@@ -36,11 +35,11 @@ impl<R: Runtime> SharedLog<R> {
 
     /// Enables the forms of records that the cluster's feature level allows.
     pub fn set_level(&self, level: Level) {
-        if level >= Level::LARGE_INLINE_PAYLOADS || planted!("lone_payloads_at_any_level") {
+        if level >= Level::LARGE_INLINE_PAYLOADS {
             let mut log_state = self.log_state();
             let bytes_max = log_state.index.inline_bytes_max();
             log_state.lone.allow(bytes_max);
-            if level >= Level::SCATTERED_PAYLOADS && !planted!("extents_need_one_run") {
+            if level >= Level::SCATTERED_PAYLOADS {
                 log_state.scattered_bytes_max = log_state.index.scattered_bytes_max();
             }
         }
@@ -84,7 +83,7 @@ impl<R: Runtime> SharedLog<R> {
         let completion = {
             let mut log_state = self.log_state();
             let staged = log_state.staged_entries.contains_key(&group);
-            if !staged || log_state.is_out_of_space || planted!("vote_overtakes_append") {
+            if !staged || log_state.is_out_of_space {
                 return Ok(());
             }
             log_state.barrier()?
@@ -127,7 +126,7 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
             extent.transpose()
         });
         match extents.collect::<Result<Vec<_>, _>>() {
-            Err(StoreError::Disk(DiskError::Full)) if !planted!("full_disk_ends_node") => {
+            Err(StoreError::Disk(DiskError::Full)) => {
                 waiting.insert(append.group);
                 written.push(None);
             }
@@ -206,7 +205,7 @@ impl<R: Runtime> LogState<R> {
             let stage = |index| Some(here?.get(&index)?.stage);
             for entry in &mut append.entries {
                 let wanted = stage(entry.index) == Some(entry.stage);
-                if !wanted && !planted!("unwanted_payload_waits") {
+                if !wanted {
                     entry.payload = Bytes::new();
                 }
             }

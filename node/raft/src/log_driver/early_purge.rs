@@ -5,7 +5,6 @@
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_store::wal::{LogError, Standing};
 
 use super::SharedLog;
@@ -26,8 +25,7 @@ impl<R: Runtime> SharedLog<R> {
         let staged = log_state.staged_entries.get(&group);
         let first_staged = staged.and_then(|staged| staged.first_key_value());
         let waits = log_state.is_out_of_space
-            && first_staged.is_some_and(|(first, _)| *first <= committed.index())
-            && !planted!("purge_waits_for_apply");
+            && first_staged.is_some_and(|(first, _)| *first <= committed.index());
         let standing = log_state
             .index
             .standing(group, index, term_of(checkpointed));

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Ticket;
 
@@ -40,8 +39,7 @@ impl LonePayloads {
         if self.unsynced.1 <= durable {
             self.unsynced.0 = 0;
         }
-        (self.due <= now + BURST && self.unsynced.0 + bytes <= self.bytes_max)
-            || planted!("streams_logged_inline")
+        self.due <= now + BURST && self.unsynced.0 + bytes <= self.bytes_max
     }
 
     /// Records a large payload that was queued in the log.

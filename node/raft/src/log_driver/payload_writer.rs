@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_replication::detector::DiskWork;
-use polyfs_schema::planted;
 
 use super::bulk::write_extents;
 use super::{DISK_FULL_PAUSE, FULL_PAUSE, Inner, Pins, Staged};
@@ -98,8 +97,7 @@ impl<R: Runtime> Inner<R> {
                 let mut log_state = self.log_state.lock();
                 let is_done = log_state.index_ready();
                 // Otherwise only the queue is long, and it shrinks by itself.
-                log_state.is_out_of_space =
-                    !is_done && (log_state.is_full() || planted!("long_queue_fails_barriers"));
+                log_state.is_out_of_space = !is_done && log_state.is_full();
                 log_state.review_segment_waits(self.runtime.now().mono);
                 if log_state.is_out_of_space {
                     log_state.refuse_barriers();

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_schema::planted;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::{Found, NewSegment, Pressure};
 
@@ -22,7 +21,7 @@ impl<R: Runtime> Inner<R> {
     /// Copies the oldest segment's live records to the end of the log, so that the segment can be reused (P10).
     pub(super) async fn carry_forward(self: &Arc<Self>) {
         let pauses = self.runtime.now().mono < self.log_state.lock().carry_from;
-        if pauses || planted!("nothing_carried_forward") {
+        if pauses {
             return;
         }
         let Some(mut plan) = self.log_state.lock().index.plan_carry() else {
@@ -67,11 +66,7 @@ impl<R: Runtime> Inner<R> {
         if let Some(segment) = wanted {
             self.growing.store(true, Ordering::Release);
             let growing = Arc::clone(self).grow(segment);
-            if planted!("batches_wait_for_segment") {
-                growing.await;
-            } else {
-                self.runtime.spawn(growing);
-            }
+            self.runtime.spawn(growing);
         }
     }
 

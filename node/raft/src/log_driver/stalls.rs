@@ -9,7 +9,6 @@ use std::time::Duration;
 use polyfs_collections::{CompactCollect as _, SortedSet};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{LogState, STALLED_DISK, SharedLog};
@@ -35,11 +34,10 @@ impl<R: Runtime> SharedLog<R> {
         let log_state = self.log_state();
         let waiting = log_state.waiting_groups(now);
         // If the log fills up meanwhile, nothing can purge it, and every group stalls.
-        let all = || log_state.is_full() || planted!("full_disk_stops_every_group");
         log_state.yielding.contains(&group)
             || log_state.batch_lacks_space(now)
             || waiting.contains(&group)
-            || (!waiting.is_empty() && all())
+            || (!waiting.is_empty() && log_state.is_full())
     }
 
     /// Whether any group has waited for too long.
@@ -84,7 +82,7 @@ impl<R: Runtime> SharedLog<R> {
     pub(crate) fn is_clogged_by(&self, group: GroupId) -> bool {
         let log_state = self.log_state();
         let (blocked, index) = (&log_state.blocked_at, &log_state.index);
-        if !blocked.contains_key(&group) || planted!("full_follower_fills_log") {
+        if !blocked.contains_key(&group) {
             return false;
         }
         let waiting = blocked.iter().map(|(id, at)| index.bytes_from(*id, *at));
@@ -117,9 +115,7 @@ impl<R: Runtime> LogState<R> {
 
     /// Records whether the staged entries wait for a segment that the disk has no space for.
     pub(super) fn review_segment_waits(&mut self, now: Instant) {
-        let waits = self.is_out_of_space
-            && self.index.lacks_disk_space()
-            && !planted!("full_log_unreported");
+        let waits = self.is_out_of_space && self.index.lacks_disk_space();
         let groups = self.staged_entries.keys().copied().filter(|_| waits);
         self.set_waiting(SpaceFor::Segment, &groups.compact_collect(), now);
     }

@@ -10,7 +10,6 @@ use futures::channel::oneshot;
 use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_store::wal::{LogError, Standing};
 
 use super::{FULL_PAUSE, LogState, SharedLog, Waiter};
@@ -119,10 +118,8 @@ impl<R: Runtime> SharedLog<R> {
             .and_then(|log| log.entries);
         // Of two entries of one term the earlier is in every log that has the later (Raft's log matching property).
         match entries.filter(|entries| entries.last_term == term) {
-            Some(entries) if !planted!("applying_blocks_purge") => {
-                committed.min(Some(log_id(term, entries.last)))
-            }
-            _ => committed,
+            Some(entries) => committed.min(Some(log_id(term, entries.last))),
+            None => committed,
         }
     }
 

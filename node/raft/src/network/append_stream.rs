@@ -22,7 +22,6 @@ use polyfs_schema::limits::{
     ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
     SEND_QUEUE_BYTES_MAX,
 };
-use polyfs_schema::planted;
 use polyfs_schema::raft::PayloadSource;
 use polyfs_store::wal::Pressure;
 
@@ -182,7 +181,7 @@ impl<I: PartialOrd> PendingProbes<I> {
             .take_while(|(end, _)| *end <= matching)
             .count();
         let is_old = self.0.range(..covered).any(|(_, made)| *made > reach);
-        if is_old && !planted!("late_answers_count") {
+        if is_old {
             return false;
         }
         self.0.drain(..covered);
@@ -330,9 +329,7 @@ where
         };
         let allowance = self.log.detector().allowance_for(self.sender.node());
         let limit = REQUEST_DEADLINE * STALLED_CHECKS_MAX + allowance.commit();
-        if REQUEST_DEADLINE * self.stalled_checks >= limit
-            || planted!("appends_time_out_while_sent")
-        {
+        if REQUEST_DEADLINE * self.stalled_checks >= limit {
             self.chain.suspend(self.sender.ends.to);
             return Err("the follower makes no progress");
         }
@@ -532,7 +529,7 @@ where
         let is_stuck = request.entries.is_empty()
             && acknowledged >= request.prev_log_id
             && acknowledged.map(|id| id.index()) < self.log.purged_early(self.sender.ends.group);
-        if is_stuck && !planted!("stream_ignores_early_purge") {
+        if is_stuck {
             return Err("the member needs purged entries");
         }
         let (head, payload) = append_head(request, acknowledged);

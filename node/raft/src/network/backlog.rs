@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use polyfs_schema::limits::{BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::full::FullNodes;
@@ -129,8 +128,7 @@ impl Backlog {
         let wait = WAIT_PER_CHUNK.mul_f64(chunks).min(BACKLOG_WAIT_MAX);
         let patience = PATIENCE_PER_CHUNK.mul_f64(chunks).min(RAFT_HEARTBEAT);
         let is_due = self.appends.iter().any(|(came, append)| {
-            let is_open = append.end().is_some_and(|end| end.index() > committed);
-            let is_awaited = is_open && !planted!("backlog_waits_though_needed");
+            let is_awaited = append.end().is_some_and(|end| end.index() > committed);
             now.since(*came) >= if is_awaited { patience } else { wait }
         });
         self.waits &=

@@ -16,7 +16,6 @@ use polyfs_replication::forwarding::{
 };
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::raft::PayloadSource;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
@@ -187,7 +186,6 @@ impl<R: Runtime> ChainLink<R> {
         let (uplink, round_trip) = (self.network.links.uplink(), self.conn.stats().round_trip);
         let rate = uplink.rate(now);
         let full = uplink.rate_if_full(now).map(Bottleneck::Full);
-        let full = full.filter(|_| !planted!("full_uplink_sends_every_copy"));
         let slow = rate.and_then(SlowLink::new).filter(|_| full.is_none());
         let may_be_slow =
             slow.is_some() || (full.is_none() && rate.is_none() && round_trip >= LAN_ROUND_TRIP);
@@ -314,9 +312,7 @@ impl<R: Runtime> ChainLink<R> {
         ) {
             // The refusal can overtake the results of earlier appends.
             let oldest = self.progress.lock().in_flight.iter().find_map(|it| *it);
-            if let Some((source, _)) = oldest
-                && !planted!("failed_forwarder_kept")
-            {
+            if let Some((source, _)) = oldest {
                 let (now, target) = (self.now(), self.network.ends.to);
                 self.network.chain.lock().note_failed_fetch(now, target);
                 let is_isolated = self.network.chain.lock().is_isolated(now, target);

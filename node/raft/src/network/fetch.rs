@@ -14,7 +14,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 use polyfs_replication::forwarding::{RATE_CHECK, TIMEOUT};
 use polyfs_schema::limits::{FRAME_PAYLOAD_BYTES_MAX, REQUEST_DEADLINE};
-use polyfs_schema::planted;
 use polyfs_schema::raft::PayloadSource;
 
 use super::append_request;
@@ -92,13 +91,7 @@ impl<R: Runtime> Fetcher<R> {
         let pending: PendingAppend = Box::pin(async move {
             let payload = match payloads {
                 Payloads::Attached(payload) => payload,
-                Payloads::At(source) => match fetch(&links, ends, &head, source).await {
-                    Err(_) if planted!("missing_payload_acknowledged") => {
-                        let bytes = head.entries.iter().map(|it| it.payload_bytes as usize);
-                        Bytes::from(vec![0; bytes.sum()])
-                    }
-                    fetched => fetched?,
-                },
+                Payloads::At(source) => fetch(&links, ends, &head, source).await?,
             };
             Ok((head, payload))
         });

@@ -14,7 +14,6 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{RaftCall, RaftReply, SnapshotPiece};
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_store::state::{StateView, StoreError};
 
 use super::difference_sender::{Pass, region_of};
@@ -85,7 +84,7 @@ async fn transfer<R: Runtime>(
             stalled_retries + 1
         };
         reached = reached.max(there);
-        if stalled_retries > STALLED_RETRIES_MAX && !planted!("snapshot_pinned_for_ever") {
+        if stalled_retries > STALLED_RETRIES_MAX {
             return Err("snapshot transfer stalled".into());
         }
         match send_pieces(network, vote, meta, view, holding, there).await {
@@ -93,9 +92,7 @@ async fn transfer<R: Runtime>(
             Err(TransferError::Peer(why)) => {
                 let state = &network.state.shared;
                 let usage = state.db().data().usage();
-                if usage.kept + usage.retired > state.room().free.max(RETAINED_BYTES_MIN)
-                    && !planted!("snapshot_pinned_for_ever")
-                {
+                if usage.kept + usage.retired > state.room().free.max(RETAINED_BYTES_MIN) {
                     return Err(format!("snapshot transfer retains too much space: {why}"));
                 }
                 tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");

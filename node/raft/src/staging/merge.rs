@@ -10,7 +10,6 @@ use polyfs_schema::catch_up::{StagedDifference, Table};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{RegionKv as _, StateBatch, StateDb, StateView, StoreError};
@@ -167,7 +166,7 @@ pub fn finish_merges<D: Dir>(
 }
 
 fn finish<D: Dir>(db: &StateDb<D>, staged: StagedDifference) -> Result<(), StoreError> {
-    let (mut merge, mut is_complete) = (Merge::new(staged), planted!("merge_not_resumed"));
+    let (mut merge, mut is_complete) = (Merge::new(staged), false);
     while !is_complete {
         let mut batch = db.begin()?;
         is_complete = merge.step(&db.view()?, &mut batch)?;

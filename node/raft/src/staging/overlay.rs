@@ -8,7 +8,6 @@ use polyfs_schema::catch_up::{Fingerprint, KeyListing, PageHashes, StagedDiffere
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
 use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Dir;
 use polyfs_store::extents::PageMap;
@@ -81,7 +80,6 @@ impl<'v, D: Dir> Overlay<'v, D> {
         limit: usize,
     ) -> Result<KeyListing, StoreError> {
         let changes = self.staged.map(|it| whole(it.changes));
-        let changes = changes.filter(|_| !planted!("staged_keys_not_compared"));
         let mut all = Vec::new();
         for holding in self.base.into_iter().chain(changes) {
             all.extend(keys(self.view, holding, table, range, limit + 1)?);
@@ -164,7 +162,7 @@ impl<'v, D: Dir> Overlay<'v, D> {
             return Ok(None);
         };
         let predates_stamps = |it: StagedDifference| !it.is_stamped && it.changes != *lineage;
-        if self.staged.is_some_and(predates_stamps) && !planted!("unstamped_chunks_trusted") {
+        if self.staged.is_some_and(predates_stamps) {
             return Ok(Some(Fingerprint::UNKNOWN));
         }
         let mut map = top.moved(key, *lineage, COMMON_LINEAGE);

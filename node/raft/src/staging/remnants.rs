@@ -10,7 +10,6 @@ use polyfs_schema::catch_up::{Remnant, StagedDifference};
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::kv::Pair;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{RegionKv as _, StateBatch, StateDb, StateView, StoreError};
@@ -36,7 +35,7 @@ pub fn list<D: Dir>(view: &StateView<D>) -> Result<Vec<Remnant>, StoreError> {
 /// Failures of the store.
 pub fn save<D: Dir>(batch: &mut StateBatch<'_, D>, all: &[Remnant]) -> Result<(), StoreError> {
     let is_stored = level(batch.get_node(LEVEL_RECORD)?)? >= Level::REMNANTS;
-    match is_stored && !all.is_empty() && !planted!("remnant_not_durable") {
+    match is_stored && !all.is_empty() {
         true => batch.set_node(RECORD, &all.to_vec().to_stored()),
         false => batch.delete_node(RECORD),
     }

@@ -5,8 +5,6 @@ use polyfs_replication::catch_up::{difference, equal_pages};
 use polyfs_schema::catch_up::{ChunkPatch, Fingerprint, KeyListing, StatePatch, Table};
 use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::planted;
-use polyfs_schema::records::key::Kind;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
@@ -89,11 +87,6 @@ impl<D: Dir> Source<'_, D> {
         for key in keys {
             let map = self.view.chunk_map(self.holding.lineage, key)?;
             let count = map.map_or(0, |it| it.mask().count());
-            if planted!("old_pages_not_sent") && key[0] == Kind::OldChunk as u8
-                || planted!("empty_chunks_not_sent") && count == 0
-            {
-                continue;
-            }
             current.push(Bytes::copy_from_slice(key));
             pages += count;
             if pages >= PAGES || current.len() == PATCH_CHUNKS_MAX {

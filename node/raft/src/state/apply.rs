@@ -12,7 +12,6 @@ use openraft::{EntryPayload, RaftLogReader as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
-use polyfs_schema::planted;
 use polyfs_schema::split::Split;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
@@ -94,7 +93,7 @@ impl<R: Runtime> GroupState<R> {
             return Ok(());
         };
         let lacks = command.extent.is_none() && command.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
-        if lacks && !planted!("payload_written_twice") {
+        if lacks {
             let index = entry.log_id.index();
             let mut log = GroupLog::new(self.log.clone(), self.group);
             let stored = log.try_get_log_entries(index..=index).await?.pop();
@@ -180,9 +179,7 @@ impl<R: Runtime> GroupState<R> {
         record: &mut ReplicaRecord,
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let failed = |error| match error {
-            StoreError::Disk(DiskError::Full) if !planted!("full_disk_ends_replica") => {
-                ApplyError::NoSpace(error)
-            }
+            StoreError::Disk(DiskError::Full) => ApplyError::NoSpace(error),
             error => ApplyError::Failed(self.failed(error)),
         };
         let mut batch = self.shared.db().begin().map_err(failed)?;

@@ -11,7 +11,6 @@ use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
-use polyfs_schema::planted;
 use polyfs_schema::records::key;
 use polyfs_schema::request::Space;
 use polyfs_schema::stale::Horizons;
@@ -225,7 +224,7 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<(), StoreError> {
         let (shared, group) = (&self.shared, child.birth.group);
         let is_empty = shared.record(group)?.is_some_and(|it| it.applied.is_none());
-        if !is_empty || !shared.keeps_remnants()? || planted!("empty_child_loses_range") {
+        if !is_empty || !shared.keeps_remnants()? {
             return Ok(());
         }
         let stored = child.records.iter().find(|it| it.0 == key::descriptor());

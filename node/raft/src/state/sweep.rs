@@ -46,9 +46,7 @@ impl<R: Runtime> SharedState<R> {
         for lineage in self.holdings()?.into_iter().flat_map(Holding::lineages) {
             unused.remove(&lineage);
         }
-        if !planted!("shards_swept") {
-            unused.remove(&crate::layout::SHARD_LINEAGE);
-        }
+        unused.remove(&crate::layout::SHARD_LINEAGE);
         Ok(unused)
     }
 
@@ -63,9 +61,7 @@ impl<R: Runtime> SharedState<R> {
 
     fn holdings(&self) -> Result<Vec<Holding>, StoreError> {
         let records = self.records()?.into_iter();
-        let kept = SetAside::all(self)?
-            .into_iter()
-            .filter(|_| !planted!("set_aside_swept"));
+        let kept = SetAside::all(self)?.into_iter();
         let records = records
             .map(|(_, record)| record)
             .chain(kept.map(|it| it.record));

@@ -13,7 +13,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_raft::full;
 use polyfs_region::{old_pages, sealed};
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 use polyfs_schema::time::Instant;
 
@@ -47,8 +46,7 @@ impl<R: Runtime> Driver<R> {
             );
             if with_space.len() <= half {
                 // A leader that has just started or woken cannot tell for how long a voter has been unresponsive.
-                let is_new = now.since(self.led_since) < SLOW_VOTER_TIMEOUT
-                    && !planted!("new_leader_waits_for_no_voter");
+                let is_new = now.since(self.led_since) < SLOW_VOTER_TIMEOUT;
                 let awaited = self.voters_with_space((!is_new).then_some(SLOW_VOTER_TIMEOUT));
                 return Some(match awaited.len() > half {
                     true => Refusal::Busy,
@@ -130,7 +128,7 @@ impl<R: Runtime> Driver<R> {
             false => {
                 let there = self.links.node_of(group, *voter);
                 let reports_full = there.is_some_and(|node| full.contains(&node));
-                is_responsive(*voter) && !reports_full || planted!("full_voter_ignored")
+                is_responsive(*voter) && !reports_full
             }
         };
         let voters = self.replica.state().voters().into_iter();

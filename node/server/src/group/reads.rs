@@ -10,7 +10,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_raft::read_index::read_index;
 use polyfs_region::leader::port::{Input, Token};
 use polyfs_schema::limits::{CONFIRMED_FOR, DISTANT, RAFT_HEARTBEAT};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{Driver, Event};
@@ -35,9 +34,6 @@ impl Reads {
     /// suspended and `now` does not, so a full round must also be recent by `now`.
     fn begin(&mut self, now: Instant) -> Duration {
         self.rounds += 1;
-        if planted!("old_answers_confirm") {
-            return Duration::MAX;
-        }
         if self.rounds == 1
             && self
                 .last_full_round
@@ -69,8 +65,7 @@ impl<R: Runtime> Driver<R> {
             return;
         }
         // A replica that is left as the only voter honours no lease: it elects itself as soon as it learns that.
-        if !self.replica.is_settled_voter(self.replica.id()) && !planted!("outgoing_leader_trusts")
-        {
+        if !self.replica.is_settled_voter(self.replica.id()) {
             self.reads.last_full_round = None;
         }
         let max_age = self.reads.begin(now);

@@ -111,7 +111,7 @@ impl SessionGate {
             has_master && links.gate().known().newest >= Level::LAZY_SESSION_ENDS;
         let mut state = self.state.lock();
         state.offered = None;
-        if may_have_missed_ends && !planted!("new_leader_skips_ended_sessions") {
+        if may_have_missed_ends {
             state.ticket = self.fence.issue();
         }
     }

@@ -19,11 +19,11 @@ use polyfs_raft::read_index::read_index;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_replication::detector::Detector;
+use polyfs_schema::codec;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::FsStats;
-use polyfs_schema::{codec, planted};
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -269,7 +269,7 @@ impl<R: Runtime> MasterLeader<R> {
             return None;
         }
         // A partitioned master must not expire sessions or nodes. The partition counts as a pause of the master.
-        if !replica.hears_majority() && !planted!("cut_off_master_judges") {
+        if !replica.hears_majority() {
             return None;
         }
         let now = self.context.runtime().now();

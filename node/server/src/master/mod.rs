@@ -45,7 +45,6 @@ use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
-use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
 use polyfs_schema::typed_reasons::CommandOutcome;
@@ -307,7 +306,7 @@ impl<R: Runtime> Master<R> {
         // This also covers a raise that has finished, or that an earlier master proposed.
         self.leader.read_index().await?;
         let is_supported = announced <= Some(newest) && self.leader.state()?.level <= newest;
-        (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
+        is_supported.then_some(renewal)
     }
 
     async fn operate(

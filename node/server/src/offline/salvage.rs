@@ -361,11 +361,11 @@ impl<K: Disk> Walk<'_, K> {
     /// The inode of a file with an open tail lacks the size and the time of its last appends.
     fn include_appends(&mut self, attr: &mut Attr) {
         match self.regions.appended(attr.ino) {
-            Ok(Some((size, mtime))) if !polyfs_schema::planted!("salvage_ignores_open_tails") => {
+            Ok(Some((size, mtime))) => {
                 attr.size = attr.size.max(size);
                 attr.mtime = attr.mtime.max(mtime);
             }
-            Ok(_) => {}
+            Ok(None) => {}
             Err(why) => {
                 return self.report(&format!("any appends after byte {}: {why}", attr.size));
             }

@@ -13,7 +13,6 @@ use polyfs_raft::quiescence::CoalescedHeartbeat;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
-use polyfs_schema::planted;
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -87,7 +86,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
                     continue;
                 }
                 disconnected.insert(node);
-                if !handled.contains(&node) && !planted!("cut_off_leader_sleeps_on") {
+                if !handled.contains(&node) {
                     let is_partitioned = |id: &GroupId| {
                         self.groups
                             .group(*id)
@@ -98,7 +97,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
             }
         }
         let expired = replicas.lull.expired(now - self.grace());
-        if !expired.is_empty() && !planted!("quiet_group_never_wakes") {
+        if !expired.is_empty() {
             polyfs_log::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
             self.lose_leaders(expired, Duration::ZERO);
         }

@@ -72,7 +72,7 @@ const fn is_growth(directive: &Directive) -> bool {
 /// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
 /// failure a second or two later than the leader, just when the failed node seems to lead too few groups.
 async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<R>, to: ReplicaId) {
-    if leader.misses(to).await && !planted!("dead_heir") {
+    if leader.misses(to).await {
         tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
         return;
     }
@@ -83,7 +83,7 @@ async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<
         return;
     }
     // The directive may be late. A learner never campaigns, so with a single voter the group would have no leader.
-    if !leader.is_settled_voter(to) && !planted!("learner_heir") {
+    if !leader.is_settled_voter(to) {
         return;
     }
     // The master repeats the directive while it is needed.
@@ -384,10 +384,7 @@ impl<R: Runtime> Directives<R> {
             // Raft would refuse, and log an error.
             return tracing::info!(%group, "an earlier membership change is not committed yet");
         }
-        let timeout = match planted!("membership_change_unbounded") {
-            true => Duration::from_secs(3600),
-            false => self.context.links().deadline(CHANGE_TIMEOUT),
-        };
+        let timeout = self.context.links().deadline(CHANGE_TIMEOUT);
         match R::Async::timeout(timeout, change).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::info!(%group, %error, "membership change is not complete"),

@@ -18,7 +18,6 @@ use polyfs_raft::log::GroupLog;
 use polyfs_raft::replica::{OpenError, Replica};
 use polyfs_raft::store::Found;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::planted;
 use polyfs_store::disk::DiskError;
 
 use crate::context::Context;
@@ -113,8 +112,7 @@ impl<R: Runtime> DiskFaults<R> {
     ) -> Vec<Membership> {
         let log = GroupLog::new(self.context.log().clone(), group);
         match log.in_force(&record.membership).await {
-            Ok(memberships) if !planted!("old_state_says_who_votes") => memberships,
-            Ok(_) => vec![record.membership.membership().clone()],
+            Ok(memberships) => memberships,
             Err(error) => {
                 tracing::warn!(%group, %error, "the log has no membership entry; using the stored membership");
                 vec![record.membership.membership().clone()]
@@ -135,9 +133,6 @@ impl<R: Runtime> DiskFaults<R> {
         let (Some(what), Some(record)) = (damage, state.record(group)?) else {
             return Err(error.into());
         };
-        if planted!("damaged_replica_prevents_start") {
-            return Err(error.into());
-        }
         self.retire_unopened(group, &record, &what).await?;
         state.keep_as_is(group, &record);
         self.gc.schedule(group, record);
@@ -206,9 +201,8 @@ impl<R: Runtime> DiskFaults<R> {
             return;
         }
         // A replica with another leader is not the only voter, whatever the rest of its log says.
-        let assumes_only_voter = planted!("broken_takes_itself_for_alone");
         let mut is_sole = false;
-        if reported_by_leader.is_none() || assumes_only_voter {
+        if reported_by_leader.is_none() {
             let applied = replica.state().record().membership.membership().clone();
             let metrics = replica.metrics();
             let newest = metrics
@@ -217,9 +211,7 @@ impl<R: Runtime> DiskFaults<R> {
                 .membership()
                 .clone();
             let memberships = [applied, newest];
-            let has_no_voters = memberships.iter().all(|one| one.voter_ids().count() == 0);
-            is_sole =
-                is_only_voter(&memberships, replica.id()) || (has_no_voters && assumes_only_voter);
+            is_sole = is_only_voter(&memberships, replica.id());
             if is_sole && pool_of(self.context.state(), &replica.state().record()).is_none() {
                 return self
                     .context
@@ -230,9 +222,6 @@ impl<R: Runtime> DiskFaults<R> {
         }
         // Stop responding first, since writing the mark may take long on a failing disk.
         replica.fall_silent();
-        if planted!("ailing_leaves_early") {
-            self.groups.lock().remove(&group);
-        }
         damaged.stop();
         replica.state().end();
         replica.close().await;

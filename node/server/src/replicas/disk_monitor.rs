@@ -9,7 +9,6 @@ use polyfs_net::wire::Message;
 use polyfs_raft::health::NodeFailure;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::RAFT_HEARTBEAT;
-use polyfs_schema::planted;
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -72,8 +71,7 @@ impl<R: Runtime> DiskMonitor<R> {
         for group in self.groups.all() {
             let replica = group.replica();
             let who = (replica.group(), replica.id());
-            let well = !failed && !self.context.log().stands_still(who.0);
-            let beat = well || planted!("heartbeats_without_disk");
+            let beat = !failed && !self.context.log().stands_still(who.0);
             let changed = if beat {
                 silent.remove(&who)
             } else {

@@ -14,7 +14,6 @@ use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::RAFT_HEARTBEAT;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::context::Context;
@@ -79,7 +78,7 @@ impl<R: Runtime> FailureMonitor<R> {
                 self.give_up_leaders();
             }
             last = condition.fitness;
-            self.yield_if(last == Fitness::Stalled && !planted!("heartbeats_without_disk"));
+            self.yield_if(last == Fitness::Stalled);
         }
     }
 

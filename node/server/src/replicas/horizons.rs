@@ -14,7 +14,6 @@ use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::stale::Horizons;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::{Instant, Timestamp};
@@ -68,9 +67,7 @@ impl<R: Runtime> HorizonTracker<R> {
 
     /// Loads the record. Without a valid one, stale mounts only report a greater age.
     pub(crate) fn load(&self) -> Result<(), NodeError> {
-        if let Some(bytes) = self.context.read_record(HORIZONS_RECORD)?
-            && !planted!("horizons_forgotten")
-        {
+        if let Some(bytes) = self.context.read_record(HORIZONS_RECORD)? {
             *self.known.lock() = Horizons::from_stored(&bytes).unwrap_or_default();
         }
         Ok(())

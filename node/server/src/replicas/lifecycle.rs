@@ -14,7 +14,6 @@ use polyfs_raft::store::Found;
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::limits::RAFT_HEARTBEAT;
-use polyfs_schema::planted;
 use polyfs_schema::stored::Stored as _;
 use polyfs_store::wal::Record;
 
@@ -93,9 +92,7 @@ impl<R: Runtime> Lifecycle<R> {
         replica: Replica<R>,
         machine: Arc<dyn Machine>,
     ) {
-        if !planted!("late_child_unprotected") {
-            self.rollback.note_child(parent, &replica);
-        }
+        self.rollback.note_child(parent, &replica);
         self.start_group(replica, machine);
     }
 
@@ -146,7 +143,7 @@ impl<R: Runtime> Lifecycle<R> {
         group: GroupId,
         replica: ReplicaId,
     ) -> Result<(), NodeError> {
-        if self.was_destroyed(group, replica)? && !planted!("destroyed_replica_created_again") {
+        if self.was_destroyed(group, replica)? {
             return Ok(());
         }
         self.replace_suspect(group, replica).await?;

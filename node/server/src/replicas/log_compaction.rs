@@ -22,7 +22,6 @@ use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::FOLLOWER_KEEPS_LOG;
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
 
@@ -163,7 +162,7 @@ impl<R: Runtime> LogCompactor<R> {
         let is_wasteful = slowest < upto
             && links.gate().level() >= Some(Level::CATCH_UP)
             && log_space::is_mostly_overwritten(self.context.log(), group, slowest + 1);
-        (is_wasteful && !planted!("overwritten_data_replayed")).then_some(upto)
+        is_wasteful.then_some(upto)
     }
 
     /// Purges entries that a checkpoint has made unnecessary: those of long logs, those that would make the node's log
@@ -176,7 +175,7 @@ impl<R: Runtime> LogCompactor<R> {
             self.marks.drop_lost_logs().await;
         }
         // Purge before the disk is full, since writers would then get ENOSPC.
-        let can_keep = kept < self.context.room().free && !planted!("follower_purges_at_once");
+        let can_keep = kept < self.context.room().free;
         let allowance = if is_disk_full { 0 } else { KEPT_BYTES_MAX / 2 };
         let pinning_data = (lacks_data_space || !can_keep && kept > KEPT_BYTES_MAX)
             .then(|| log_space::pinning_data(log, allowance));
@@ -209,8 +208,7 @@ impl<R: Runtime> LogCompactor<R> {
             };
             let span = Span::of(&replica.metrics().borrow_watched(), &is_full);
             reached.insert(id, span.applied);
-            let is_among =
-                |groups: &BTreeSet<GroupId>| groups.contains(&id) || planted!("idle_logs_purged");
+            let is_among = |groups: &BTreeSet<GroupId>| groups.contains(&id);
             // A deletion reaches the groups in turn, and the disk may no longer count as full for the last ones.
             let pins_data = pinning_data.as_ref().is_some_and(is_among)
                 || is_disk_full && kept > 0 && log_space::has_extents(log, id);
@@ -265,7 +263,7 @@ impl<R: Runtime> LogCompactor<R> {
             return;
         }
         // The snapshot follows each checkpoint, because a group that waits for disk space cannot take one.
-        let is_snapshot_old = durable > span.snapshot && !planted!("snapshot_only_for_purge");
+        let is_snapshot_old = durable > span.snapshot;
         // A replica that is stopping needs neither.
         if is_snapshot_old || spare > span.purged {
             let _ = replica.raft().trigger().snapshot().await;

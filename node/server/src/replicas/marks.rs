@@ -14,7 +14,6 @@ use polyfs_raft::retired::{Mark, Marked};
 use polyfs_raft::store::Found;
 use polyfs_raft::{checksummed_file, retired};
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::planted;
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -71,7 +70,7 @@ impl<R: Runtime> ReplicaMarks<R> {
     }
 
     pub(super) fn is_retired(&self, group: GroupId, id: ReplicaId) -> bool {
-        self.retired.lock().contains_key(&(group, id)) && !planted!("retired_speaks")
+        self.retired.lock().contains_key(&(group, id))
     }
 
     /// Whether a replica is suspect: it serves, but must be replaced.
@@ -108,9 +107,7 @@ impl<R: Runtime> ReplicaMarks<R> {
     pub(super) fn check_suspect(&self, opened: &Replica<R>, found: &Found) -> bool {
         let (group, replica) = (opened.group(), opened.id());
         let mut suspect = self.suspect.lock();
-        if let Some(why) = &found.poisoned
-            && !planted!("poison_forgotten")
-        {
+        if let Some(why) = &found.poisoned {
             tracing::warn!(name: LogEvent::ReplicaSuspected.name(), %group, %replica, why, "a sync failed before this start; the replica passed verification and serves until it is replaced");
             suspect.insert((group, replica), why.clone());
         }

@@ -60,7 +60,7 @@ impl<R: Runtime> PoolRegions<R> {
     ) -> Result<Option<Replica<R>>, NodeError> {
         let (group, me) = (region.group, self.context.identity());
         let own = region.voters.iter().find(|(_, node)| **node == me.node);
-        let is_current = boot == me.boot || planted!("pool_region_created_after_restart");
+        let is_current = boot == me.boot;
         let Some((&id, _)) = own.filter(|_| is_current) else {
             return Ok(None);
         };
@@ -100,7 +100,7 @@ impl<R: Runtime> PoolRegions<R> {
 
     /// Destroys a replica whose group the master's map lacks, if the group is gone for good.
     pub(super) async fn destroy_unmapped(&self, replica: &Replica<R>) -> Result<(), NodeError> {
-        if !self.is_obsolete(replica).await && !planted!("unrecorded_child_destroyed") {
+        if !self.is_obsolete(replica).await {
             return Ok(());
         }
         self.lifecycle

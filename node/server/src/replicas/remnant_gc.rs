@@ -10,7 +10,6 @@ use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
-use polyfs_schema::planted;
 
 use super::pool_regions;
 use crate::context::Context;
@@ -45,7 +44,7 @@ impl<R: Runtime> RemnantGc<R> {
         while !self.context.is_stopped() {
             self.context.runtime().rest(INTERVAL).await;
             let (state, remnants) = (self.context.state(), self.context.state().remnants());
-            if remnants.is_empty() || planted!("remnant_never_collected") {
+            if remnants.is_empty() {
                 continue;
             }
             let obsolete = self.select_obsolete(remnants).await;

@@ -12,7 +12,6 @@ use polyfs_master::status::may_be_last_holder;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::planted;
 use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::context::Context;
@@ -52,7 +51,7 @@ impl<R: Runtime> ReplicaGc<R> {
     /// Schedules the deletion of a retired replica's data.
     pub(super) fn schedule(self: &Arc<Self>, group: GroupId, retired: ReplicaRecord) {
         let mut pending = self.pending.lock();
-        if pending.is_empty() && !planted!("retired_bytes_stay") {
+        if pending.is_empty() {
             self.context.runtime().spawn(Arc::clone(self).run());
         }
         pending.insert((group, retired.replica), retired);
@@ -71,10 +70,8 @@ impl<R: Runtime> ReplicaGc<R> {
             for ((group, id), retired) in due {
                 let is_obsolete = match dependent_pool(self.context.state(), &retired) {
                     // Status ignores the lost regions of a removed volume, which can still be restored and salvaged.
-                    Some(pool) if !planted!("damaged_sole_replica_deleted") => {
-                        pool_regions::is_dropped(&self.master_client, pool).await
-                    }
-                    _ => is_fully_replicated,
+                    Some(pool) => pool_regions::is_dropped(&self.master_client, pool).await,
+                    None => is_fully_replicated,
                 };
                 // If not all successors fit at once, those that have arrived free the space for the others.
                 let is_needless = is_obsolete || self.has_voting_successor(group);

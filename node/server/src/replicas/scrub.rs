@@ -141,8 +141,7 @@ impl<R: Runtime> Scrubber<R> {
     /// A pass whose record is unreadable starts again.
     fn unfinished(&self) -> Option<ScrubPass> {
         let bytes = self.context.read_record(PASS_RECORD).ok()??;
-        let pass = Option::<ScrubPass>::from_stored(&bytes).ok()?;
-        pass.filter(|_| !polyfs_schema::planted!("scrub_starts_again"))
+        Option::<ScrubPass>::from_stored(&bytes).ok()?
     }
 
     fn has_pass_records(&self) -> bool {

@@ -5,7 +5,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_raft::kv::ViewKv;
 use polyfs_raft::state::{SharedState, Waiting};
 use polyfs_schema::ids::{ReplicaId, VolumeId};
-use polyfs_schema::planted;
 
 /// Whether the replica is the only voter in one of these memberships, or in one half of a joint membership.
 pub(super) fn is_only_voter(memberships: &[Membership], id: ReplicaId) -> bool {
@@ -20,10 +19,7 @@ pub(super) fn pool_of<R: Runtime>(
 ) -> Option<VolumeId> {
     let (view, waiting) = (state.db().view().ok()?, Waiting::default());
     let region = polyfs_region::descriptor(&ViewKv::new(&view, record.holding(), &waiting)).ok()?;
-    region
-        .places
-        .pool()
-        .filter(|_| !planted!("damaged_pool_stops_node"))
+    region.places.pool()
 }
 
 /// The pool of a replica that is the only voter of its applied membership.

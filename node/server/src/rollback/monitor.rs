@@ -21,7 +21,6 @@ use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_HEARTBEAT, REQUEST_DEADLINE};
-use polyfs_schema::planted;
 pub use polyfs_schema::rollback::PositionReport;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Instant;
@@ -93,9 +92,7 @@ impl<R: Runtime> Monitor<R> {
         if let Some(mut ledger) = self.stored_ledger()? {
             // Without a valid note, the positions are only older.
             let note = self.context.log().node_note();
-            if let Some(Ok(later)) = note.as_deref().map(Ledger::decode)
-                && !planted!("positions_wait_for_checkpoint")
-            {
+            if let Some(Ok(later)) = note.as_deref().map(Ledger::decode) {
                 ledger.advance_peers(&later);
             }
             state.restore(ledger);
@@ -103,7 +100,7 @@ impl<R: Runtime> Monitor<R> {
         if let Some(bytes) = self.context.read_record(MASTER_HISTORY)? {
             state.observe_master(CommittedHistory::from_stored(&bytes).map_err(StoreError::from)?);
         }
-        if self.read_pending_rollback()? && !planted!("restart_forgets_rollback") {
+        if self.read_pending_rollback()? {
             state.restore_pending_rollback();
         }
         self.begin_run(&mut state, lost_tail);
@@ -229,8 +226,7 @@ impl<R: Runtime> Monitor<R> {
 
     /// Compares the master's history with the last one, before its directives are executed.
     pub(crate) fn observe_master(&self, history: CommittedHistory) {
-        let has_forked =
-            !planted!("master_fork_unnoticed") && self.state.lock().observe_master(history);
+        let has_forked = self.state.lock().observe_master(history);
         if has_forked {
             tracing::warn!(
                 "the master has lost committed entries; a node may have been restored from a snapshot"
@@ -359,9 +355,7 @@ impl<R: Runtime> Monitor<R> {
             if report.as_ref().is_some_and(|it| it.was_rolled_back) {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
                 // It may lack shards too, and its absence may have been too short to cause a probe.
-                if !planted!("rolled_back_holder_not_probed") {
-                    asker.seal_exchange.request_scrub();
-                }
+                asker.seal_exchange.request_scrub();
                 asker.reset_verification();
             }
             // Last, because it replaces the position that showed the rollback.

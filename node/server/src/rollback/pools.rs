@@ -12,7 +12,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_schema::ids::{GroupId, ReplicaId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
-use polyfs_schema::planted;
 use polyfs_schema::pool::PoolList;
 
 use super::monitor::{Monitor, pool_of};
@@ -115,7 +114,7 @@ async fn compare<R: Runtime>(
         let is_forgotten = pool.is_some_and(|pool| {
             pool > pools.last_volume || line.is_some_and(|it| is_reissued(it, pool, &own))
         });
-        if is_forgotten && !planted!("forgotten_pool_keeps_running") {
+        if is_forgotten {
             // A new pool with the same IDs would adopt it, or be unable to use this node.
             let reason = "the master has forgotten it in a rollback".to_owned();
             quarantine::set_aside(Arc::clone(monitor), group, Some(own.replica), reason).await;

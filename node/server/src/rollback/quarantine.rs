@@ -10,7 +10,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::retired::Marked;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::planted;
 
 use crate::error::NodeError;
 use crate::rollback::monitor::{Monitor, pool_of};
@@ -58,7 +57,7 @@ pub(crate) async fn keep_if_unverified<R: Runtime>(
     let is_empty = replica.state().record().applied.is_none();
     // A forgotten pool can have a quorum of its own, so agreeing with a leader is not enough.
     let is_verified = match pool_of(replica) {
-        Some(_) => !monitor.is_unconfirmed(replica) || planted!("unconfirmed_pool_destroyed"),
+        Some(_) => !monitor.is_unconfirmed(replica),
         None => replica.fork_guard().is_verified(),
     };
     if is_empty || is_verified || !monitor.suspects_fork() {

@@ -37,7 +37,7 @@ pub(crate) async fn run<R: Runtime>(service: Arc<ShardService<R>>) {
     let mut checked = CheckedRegions::default();
     for round in (0..FULL_CHECK_ROUNDS).cycle() {
         service.context.runtime().rest(ROUND_PAUSE).await;
-        if service.context.is_stopped() || planted!("shard_gc_skipped") {
+        if service.context.is_stopped() {
             return;
         }
         if round == 0 {
@@ -84,9 +84,7 @@ async fn owning_regions<R: Runtime>(
 ) -> Result<Vec<RegionLine>, StoreError> {
     let (mut regions, mut from) = (Vec::new(), Vec::new());
     while let Some(id) = service.store.list_from(&from, 1)?.pop() {
-        if service.router.is_dropped(id.chunk.place()).await
-            && !planted!("shards_of_dropped_pool_kept")
-        {
+        if service.router.is_dropped(id.chunk.place()).await {
             let mut ids = service.store.list_from(&from, BATCH)?;
             ids.retain(|it| it.chunk.volume() == id.chunk.volume());
             from = table::key_after(ids.last().copied().unwrap_or(id));

@@ -12,7 +12,6 @@ use polyfs_schema::clone::CloneQuery;
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout, Ownership, ShardId};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
-use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, ChunkName, DataQuery, DataReply, MetaQuery, MetaReply, RequestBody, Space,
 };
@@ -77,7 +76,7 @@ impl<R: Runtime> ShardService<R> {
         let Some((reader, id)) = request.token_access() else {
             return fail(answer, ShardError::Denied);
         };
-        if id.chunk.volume() == rights.volume || planted!("token_reads_foreign_shards") {
+        if id.chunk.volume() == rights.volume {
             return self.serve(request, Bytes::new(), answer);
         }
         let Some((borrower, snapshot)) = reader.borrows else {
@@ -173,10 +172,7 @@ impl<R: Runtime> ShardService<R> {
         }
         let ids: Vec<_> = layout.holders(chunk).map(|(id, _)| id).collect();
         let is_owned = |it: &Ownership| *it == Ownership::Owned;
-        Some(
-            self.owners(&ids).await?.iter().all(is_owned)
-                || planted!("stale_layout_counts_as_lost"),
-        )
+        Some(self.owners(&ids).await?.iter().all(is_owned))
     }
 
     fn release_count(&self, group: GroupId) -> Option<ReleaseCount> {

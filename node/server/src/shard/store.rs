@@ -178,7 +178,7 @@ impl<R: Runtime> ShardStore<R> {
         // The reserve is for entries that are already in a log.
         let is_full = self.state.reserve_only()
             || self.state.room().free < self.put_bytes.load(Ordering::Acquire) as u64;
-        if is_full && !planted!("shard_fills_reserve") {
+        if is_full {
             return Err(ShardError::Full);
         }
         let (files, content) = (Arc::clone(self.state.db().data()), bytes.clone());
@@ -302,7 +302,7 @@ impl<R: Runtime> ShardStore<R> {
         let Some(&last) = ids.last() else {
             return Ok(None);
         };
-        let probed = self.probe(&ids, !planted!("scrub_skips_shards")).await;
+        let probed = self.probe(&ids, true).await;
         let states = probed.map_err(|_| StoreError::Database("cannot read the shards".into()))?;
         let damaged = states.iter().filter(|it| **it == ChunkState::Damaged);
         self.scrub_damage

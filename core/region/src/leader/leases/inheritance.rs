@@ -29,9 +29,6 @@ use polyfs_leases::LeaseTable;
 /// How long a leader waits for sessions that send nothing. Their terms kept running while the region had no leader. After
 /// more than two elections, live clients may have lost contact, so they get a whole term to write back their data.
 fn wait_after(vacancy: Duration) -> Duration {
-    if planted!("grace_is_enough") {
-        return ASSERTION_GRACE;
-    }
     if vacancy > RAFT_ELECTION_MAX * 2 || planted!("term_counted_from_election") {
         return LEASE_TERM;
     }

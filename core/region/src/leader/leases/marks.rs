@@ -7,7 +7,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::feed::{FeedOp, Writer};
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::records::key;
 use polyfs_schema::request::{LeaseKind, LeaseSerial, MetaOp};
 use polyfs_schema::time::{Instant, Timestamp};
@@ -58,10 +57,7 @@ impl Marks {
 
     /// Whether the writer needs a mark and has no usable one.
     pub(super) fn is_missing(&self, state: &dyn KvRead, writer: Writer) -> Result<bool, KvError> {
-        let clearing = self
-            .observed
-            .get(&writer)
-            .filter(|it| it.is_clearing && !planted!("feed_cleared_mark_trusted"));
+        let clearing = self.observed.get(&writer).filter(|it| it.is_clearing);
         Ok(marks::is_required(state, writer.ino)?
             && marks::get(state, writer)?
                 .is_none_or(|mark| clearing.is_some_and(|it| it.time == mark.time)))
@@ -117,7 +113,6 @@ impl Marks {
             } else if mark.time <= self.inherited_until
                 && !observed.is_reasserted
                 && !mark.is_abandoned
-                && !planted!("feed_failover_drops_marks")
             {
                 abandoned.push(writer);
             } else {

@@ -4,7 +4,6 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::MetaOp;
 
 use super::context::LeaseContext;
@@ -30,7 +29,7 @@ pub(crate) fn on_session_over(
         || cx.leases.has_leases(session)
         || cx.views.is_used_by(session, cx.env.now.mono);
     revoke_all(cx, session);
-    if !is_in_use || planted!("end_before_lease_is_over") {
+    if !is_in_use {
         // This entry releases the session's locks, and makes apply refuse its earlier proposals.
         let unheard = cx.inheritance.is_unasserted(session);
         let body = CommandBody::Meta(MetaOp::EndSession { session, unheard });

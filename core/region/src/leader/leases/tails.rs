@@ -15,7 +15,6 @@ use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::open_tail::TailEnd;
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::records::OpenTail;
 use polyfs_schema::request::{Answer, Aside, DataQuery, LeaseKind, MetaOp, Refusal};
 use polyfs_schema::stored::Stored as _;
@@ -34,9 +33,6 @@ pub(crate) fn abandoned(
     ino: Ino,
     session: SessionId,
 ) -> Result<Option<OpenTail>, KvError> {
-    if planted!("open_tail_ignored") {
-        return Ok(None);
-    }
     let Some(tail) = open_tail::get(cx.state, ino)? else {
         return Ok(None);
     };
