@@ -8,7 +8,6 @@ use prost::{Enumeration, Message};
 
 /// How many nodes and workloads may use a volume, and whether they may write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-#[non_exhaustive]
 pub enum Mode {
     Unknown = 0,
     SingleNodeWriter = 1,
@@ -21,14 +20,12 @@ pub enum Mode {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct AccessMode {
     #[prost(enumeration = "Mode", tag = "1")]
     pub mode: i32,
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct MountVolume {
     #[prost(string, tag = "1")]
     pub fs_type: String,
@@ -39,7 +36,6 @@ pub struct MountVolume {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct VolumeCapability {
     #[prost(message, optional, tag = "1")]
     pub block: Option<()>,
@@ -51,7 +47,6 @@ pub struct VolumeCapability {
 
 /// Zero leaves a bound open.
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct CapacityRange {
     #[prost(int64, tag = "1")]
     pub required_bytes: i64,
@@ -61,14 +56,12 @@ pub struct CapacityRange {
 
 /// Both `SnapshotSource` and `VolumeSource`.
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct SourceId {
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct VolumeContentSource {
     #[prost(message, optional, tag = "1")]
     pub snapshot: Option<SourceId>,
@@ -77,7 +70,6 @@ pub struct VolumeContentSource {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct Volume {
     #[prost(int64, tag = "1")]
     pub capacity_bytes: i64,
@@ -90,7 +82,6 @@ pub struct Volume {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct CreateVolumeRequest {
     #[prost(string, tag = "1")]
     pub name: String,

@@ -6,7 +6,6 @@ use polyfs_supervisor::volumes::{Cause, Failure};
 
 /// The gRPC status codes that these services return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Code {
     InvalidArgument = 3,
     NotFound = 5,
@@ -22,7 +21,6 @@ pub enum Code {
 
 /// A failed call. Users see the message, in Kubernetes as an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     pub code: Code,
     pub message: String,

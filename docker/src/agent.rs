@@ -49,7 +49,6 @@ const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's command line.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Config {
     /// The path of the engine's socket.
     pub socket: String,

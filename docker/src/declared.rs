@@ -31,7 +31,6 @@ pub type Options = BTreeMap<String, BTreeSet<String>>;
 
 /// What declares options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Source {
     /// The request that has created the volume.
     #[default]
@@ -47,7 +46,6 @@ pub enum Source {
 /// One source's options for one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Declared {
     /// A pattern for [`names_volume`].
     pub volume: String,
@@ -62,7 +60,6 @@ pub struct Declared {
 /// The input of `polyfs docker apply-options`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Survey {
     /// The name under which the cluster keeps the warnings. A survey without one is partial, and reports nothing.
     pub reporter: Option<String>,

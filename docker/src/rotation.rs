@@ -19,7 +19,6 @@ const SWAPPED: &str = "# The first secret is the new one.\n";
 
 /// What the secret files hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Step {
     /// One secret: the rotation has not begun, or is complete.
     Single,
@@ -31,7 +30,6 @@ pub enum Step {
 
 /// The result of [`Rotation::converge`].
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     pub step: Step,
     /// Whether a rotation has begun, and is not complete.

@@ -39,7 +39,6 @@ const STARTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's command line.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Config {
     pub node_name: String,
     /// The address at which other nodes reach this one.

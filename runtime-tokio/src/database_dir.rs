@@ -20,7 +20,6 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// Why a database directory cannot be used.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum DatabaseDirError {
     /// The link leads to no stamp.
     #[error(

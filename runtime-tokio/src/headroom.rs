@@ -19,7 +19,6 @@ const MARGIN_BYTES_MAX: u64 = 8 << 30;
 
 /// The free space that a node leaves on its filesystem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Headroom {
     /// A tenth of the filesystem, at most 5 GiB. None if the data directory is the root of its own filesystem.
     #[default]

@@ -11,7 +11,6 @@
 
 pub mod alarms;
 pub mod cluster;
-mod compat;
 mod file;
 pub mod logging;
 mod marks;
@@ -19,5 +18,3 @@ pub mod runs;
 pub mod sequences;
 mod verdict;
 pub mod workload;
-
-pub use crate::compat::world;

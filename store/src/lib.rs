@@ -5,7 +5,6 @@
 #![warn(missing_docs)]
 
 pub mod aligned;
-mod compat;
 pub mod disk;
 pub mod encryption;
 pub mod extent_ref;

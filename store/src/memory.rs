@@ -16,7 +16,6 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use self::pages::{Change, Pages};
 use crate::aligned::BLOCK_BYTES;
-pub use crate::compat::Dice;
 use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
 use crate::encryption::{FileCipher, StoreCipher};
 

@@ -10,7 +10,6 @@ use polyfs_schema::ids::ClusterId;
 
 /// An entry of the host directory.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub enum Entry {
     /// A copy of the image's files, from which the supervisor runs.
     Runtime,

@@ -18,7 +18,6 @@ pub struct LocalHost {
 }
 
 /// One of the host's nodes.
-#[non_exhaustive]
 pub struct Disk {
     pub data: PathBuf,
     /// The address that it advertises.

@@ -42,7 +42,6 @@ struct Request {
 /// The supervisor's response.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct State {
     pub progress: Progress,
     pub mounts: Vec<ActiveMount>,

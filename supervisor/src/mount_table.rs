@@ -11,7 +11,6 @@ use procfs::process::{MountInfo, MountOptFields, all_processes};
 
 /// Where a bind mount counts as a use of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Scope {
     /// Docker binds a volume only in its container.
     AllNamespaces,
@@ -23,7 +22,6 @@ pub enum Scope {
 
 /// A line of this process's mount table.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct MountEntry {
     pub path: PathBuf,
     pub device: String,

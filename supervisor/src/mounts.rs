@@ -55,7 +55,6 @@ pub struct Config {
 
 /// What a mount shows. A volume can have a writable and a read-only mount.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Source {
     pub volume: String,
     pub is_read_only: bool,
@@ -79,7 +78,6 @@ impl Source {
 
 /// A mount that is running and not fenced.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ActiveMount {
     pub source: Source,
     pub path: PathBuf,

@@ -13,7 +13,6 @@ use crate::volumes::{Failure, run};
 
 /// A snapshot as `polyfs kubernetes snapshots` prints it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SnapshotInfo {
     pub id: String,
     /// The name of its volume, which may be removed.

@@ -17,7 +17,6 @@ const USAGE_EXIT_CODE: i32 = 2;
 /// A volume as the commands print it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeInfo {
     pub name: String,
     state: String,
@@ -69,7 +68,6 @@ impl VolumeInfo {
 /// Why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Cause {
     NotFound,
     Mounted,
@@ -83,7 +81,6 @@ pub enum Cause {
 }
 
 #[derive(Debug, Deserialize)]
-#[non_exhaustive]
 pub struct Failure {
     #[serde(rename = "code")]
     pub cause: Cause,

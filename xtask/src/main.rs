@@ -8,7 +8,6 @@
     reason = "what a developer tool says is its output"
 )]
 
-mod api;
 mod arm64;
 mod bench;
 mod ci;

@@ -3,8 +3,7 @@
 //! The doc comments of variants and fields are the help texts. A configuration file supplies the flags that the command line
 //! lacks.
 //!
-//! A flag is a field, and a command is a variant. Released command lines keep working, but this crate's Rust items may
-//! change in any release, except for the parsers and values that `polyfs-args` re-exports.
+//! A flag is a field, and a command is a variant.
 
 pub mod backup_flags;
 pub mod backup_options;

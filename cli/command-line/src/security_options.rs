@@ -41,7 +41,6 @@ pub struct CredentialOptions {
 
 // Flags of every command.
 #[derive(Args, Debug)]
-#[non_exhaustive]
 pub struct DiskKeyOptions {
     /// Encrypt a new node's data directory, and open an encrypted one, with the key in this file; see `polyfs secret new`.
     /// To change the key, put the new one on the first line and the old one on the second.

@@ -165,7 +165,7 @@ pub fn log_filter(text: &str) -> Result<String, String> {
     let mut words = parts.filter(|part| !part.is_empty() && !part.contains(['=', '[']));
     if let Some(word) = words.find(|word| !LEVELS.contains(&word.to_ascii_lowercase().as_str())) {
         return Err(format!(
-            "invalid log level {word:?}; use error, warn, info, debug, trace or off, or MODULE=LEVEL such as polyfs_node=info"
+            "invalid log level {word:?}; use error, warn, info, debug, trace or off, or MODULE=LEVEL such as polyfs=info"
         ));
     }
     let parts: Vec<_> = text.split(',').map(str::trim).collect();
@@ -343,11 +343,11 @@ mod tests {
             "INFO",
             "debug,polyfs_fuse=trace",
             "warn,openraft=error",
-            "polyfs_node::raft=info",
+            "polyfs_raft=info",
         ] {
             assert_eq!(log_filter(good).as_deref(), Ok(good));
         }
-        for bad in ["debgu", "polyfs_node", "a=b=c", "warn,openraft=loud"] {
+        for bad in ["debgu", "polyfs_raft", "a=b=c", "warn,openraft=loud"] {
             assert!(log_filter(bad).is_err(), "{bad}");
         }
     }

@@ -472,7 +472,6 @@ impl Advisor {
                 quoted(dir)
             ),
             Repair::FinishRecovery => format!("On this host, that is `{polyfs} {tool} recover`"),
-            _ => return None,
         })
     }
 

@@ -3,7 +3,6 @@
 mod escaping;
 mod rate_limit;
 pub(crate) mod syslog;
-mod targets;
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -29,7 +28,7 @@ fn or_default(filter: Option<&str>) -> &str {
 
 /// Starts logging. An empty filter, as from an empty environment variable, selects the default.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let filter = parse(&targets::translate(or_default(filter)))?;
+    let filter = parse(or_default(filter))?;
     // Ignore write errors: stderr may be a closed terminal or a file on a full disk, and reporting the error there would
     // panic.
     let lines = tracing_subscriber::fmt()

@@ -7,7 +7,6 @@ use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::status::ClusterStatus;
 
 use crate::cluster::ClusterAccess;
-pub use crate::compat::probe_shards;
 
 /// Checks the structure of all available regions.
 #[inline(never)]

@@ -6,7 +6,6 @@
 pub mod checks;
 pub mod client;
 pub mod cluster;
-mod compat;
 pub mod executor;
 pub mod metrics;
 pub mod mount_health;

@@ -47,7 +47,6 @@ pub trait NodeHandle: Send + Sync {
 }
 
 /// A node's metrics at one moment.
-#[non_exhaustive]
 pub struct NodeSample {
     /// The space for file data.
     pub capacity_bytes: u64,

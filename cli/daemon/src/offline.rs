@@ -11,7 +11,7 @@ use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_recovery::{HeldShards, Inventory, Plan, ResealedLayouts, Survivors};
 use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
 use polyfs_schema::level::Level;
-pub use polyfs_server::offline::rebuild::{plan_with_shards, propose, propose_spilling};
+pub use polyfs_server::offline::rebuild::propose_spilling;
 use polyfs_server::offline::salvage::Salvage;
 pub use polyfs_server::offline::salvage::Sink;
 use polyfs_server::offline::{Image, held_shards, rebuild};
@@ -125,7 +125,7 @@ pub fn apply_recovery(
     plan: &Plan,
     progress: &dyn Fn(u64, u64),
 ) -> Result<(), OfflineError> {
-    rebuild::apply_with_progress(dirs, plan, &StoreConfig::default(), progress)
+    rebuild::apply(dirs, plan, &StoreConfig::default(), progress)
 }
 
 /// Lets the node in `data` start although the end of its log is lost. Resolves to whether any write was missing.

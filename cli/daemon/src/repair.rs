@@ -9,7 +9,6 @@ use polyfs_store::wal::LogError;
 
 /// What an operator must do before a node can start again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Repair {
     /// Give it an empty data directory.
     StartEmpty,

@@ -16,7 +16,6 @@ const FILES_MAX: usize = 1 << 16;
 
 /// The resource that a call waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Resource {
     /// A metadata region.
     Metadata,
@@ -64,7 +63,6 @@ impl Resource {
 
 /// The state of a request to a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RequestState {
     /// The mount holds it back, for flow control or while a snapshot is taken.
     Queued,
@@ -97,7 +95,6 @@ impl RequestState {
 
 /// What a call waits for, with the oldest request that it depends on, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Wait {
     /// The resource.
     pub resource: Resource,
@@ -136,7 +133,6 @@ impl fmt::Display for Wait {
 
 /// Why the client failed a call with EIO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum IoCause {
     /// The call made no progress for the mount's timeout.
     #[error("timed out waiting for {0}; run `polyfs status`")]

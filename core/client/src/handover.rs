@@ -31,7 +31,6 @@ use super::timers::Wake;
 
 /// Why a client was not suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SuspendError {
     /// Calls or write-back did not finish within the limit.
     #[error("running calls and buffered writes did not finish in time; check `polyfs status`")]
@@ -46,7 +45,6 @@ pub enum SuspendError {
 
 /// Why a handover record was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ImportError {
     /// It is damaged, or has a version that this build cannot read.
     #[error("cannot read the previous process's state ({0}); unmount and mount again")]

@@ -7,7 +7,6 @@ use polyfs_schema::place::Ino;
 
 /// Why changes to a file were not saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LossCause {
     /// Saving them would overwrite newer data.
     #[error("another mount changed the file while this one was unreachable")]
@@ -47,7 +46,6 @@ impl LossCause {
 
 /// An event that concerns a file's buffered writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Notice {
     /// The file.
     pub ino: Ino,

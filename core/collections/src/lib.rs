@@ -3,7 +3,7 @@
 //! The compiler copies the standard B-tree for every pair of key and value type, and the standard sort for every
 //! closure. The state machines have hundreds of both, and these copies would be more than half of their code.
 //!
-//! Use [`SortedMap`] and [`SortedSet`] for private state. Stored types and released signatures keep `BTreeMap`, and
+//! Use [`SortedMap`] and [`SortedSet`] for private state. Stored and sent types keep `BTreeMap`, and
 //! are built with [`CompactCollect`].
 #![no_std]
 #![warn(missing_docs)]

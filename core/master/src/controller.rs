@@ -77,8 +77,6 @@ use super::state::MasterState;
 pub use polyfs_schema::handshake::MountInfo;
 pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 
-pub use crate::compat::LOOK_EVERY;
-
 /// A node with a heartbeat this recent is alive: it may get replicas and votes.
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time between two passes. Each pass repeats the outputs that have had no effect yet.

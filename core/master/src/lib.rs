@@ -12,7 +12,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod compat;
 pub mod controller;
 mod domains;
 pub mod events;

@@ -56,7 +56,6 @@ use super::entry::{Entry, Reply, Role};
 use super::events::{self, Event, Topic};
 use super::mirrors::{self, MirrorTable};
 use super::settings::Settings;
-pub use crate::compat::{BIRTHS_MAX, Founder};
 use crate::snapshot::SnapshotCatalog;
 use crate::volume::Catalog;
 

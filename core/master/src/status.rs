@@ -17,7 +17,6 @@ use polyfs_schema::typed_reasons::TypedStatus;
 
 use super::controller::{Controller, Liveness};
 use super::state::MasterState;
-pub use crate::compat::reason_texts::may_hold_last_replica;
 
 /// The most moves that a status lists.
 pub const MOVES_SHOWN_MAX: usize = 4096;

@@ -17,7 +17,6 @@ use crate::domains::{Domains, Location, host_of};
 
 /// A node that has just responded. The master's view is not enough, since it takes seconds to notice a failure.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RunningNode {
     /// Its ID.
     pub id: NodeId,
@@ -44,7 +43,6 @@ impl RunningNode {
 
 /// Running nodes that fail together.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct FailureDomain {
     /// The node's ID, the machine's host name, or the zone.
     pub name: String,
@@ -56,7 +54,6 @@ pub struct FailureDomain {
 
 /// Two processes that reach each other only through a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RelayedPair {
     /// One end; of two nodes, that with the lower ID.
     pub node: NodeId,

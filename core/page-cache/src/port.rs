@@ -77,7 +77,6 @@ pub struct OpenMode {
 
 /// A request that reads or changes content. Ranges are in bytes, as the kernel computed them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Access {
     /// A READ into the page cache. Its pages are locked until the reply.
     Fill(Range<u64>),
@@ -109,7 +108,6 @@ pub enum Access {
 
 /// How the client's call for an [`Access`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// It failed, but may have taken effect.
     Failed,
@@ -121,7 +119,6 @@ pub enum Outcome {
 
 /// A reply that lets the kernel or a program rely on a file's size. The number is the size in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Report {
     /// GETATTR for stat(2) or a permission check.
     Stat(u64),
@@ -162,7 +159,6 @@ impl Report {
 
 /// An input for one file.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event<T> {
     /// The kernel is about to receive a handle.
     Opened {

@@ -11,7 +11,6 @@ extern crate alloc;
 extern crate std;
 
 mod clones;
-mod compat;
 mod impact;
 mod master;
 mod plan;
@@ -47,7 +46,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip::SipHasher13;
 
-pub use self::compat::{plan, plan_with_shards, propose};
 pub use self::plan::{
     GroupPlan, Loss, LostGroup, Plan, PlanError, Proposal, Seat, propose_spilling,
 };

@@ -48,7 +48,6 @@ pub struct Loss {
 
 /// A plan with all that the operator must know before accepting it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Proposal {
     /// The changes to the survivors.
     pub plan: Plan,

@@ -25,7 +25,6 @@ pub type ReadAt<'a> = dyn Fn(u64, &mut [u8]) -> Result<(), KvError> + 'a;
 
 /// Why a report cannot be read or written.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum ReportError {
     /// It is damaged, or of a newer version.
     #[error(transparent)]

@@ -45,7 +45,11 @@ impl Survivors {
         }
     }
 
-    pub(crate) fn of(inventories: &[Inventory], shards: &HeldShards) -> Result<Self, KvError> {
+    /// Holds the inventories and their shards in memory.
+    ///
+    /// # Errors
+    /// As [`Self::add`].
+    pub fn of(inventories: &[Inventory], shards: &HeldShards) -> Result<Self, KvError> {
         let mut all = Self::new(&Scratch::in_memory());
         for inventory in inventories {
             all.add(inventory.clone())?;

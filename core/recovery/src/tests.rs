@@ -12,6 +12,23 @@ use super::*;
 
 const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 
+fn propose(
+    inventories: &[Inventory],
+    shards: &HeldShards,
+    root: Ino,
+) -> Result<Proposal, PlanError> {
+    propose_spilling(
+        &mut Survivors::of(inventories, shards)?,
+        None,
+        root,
+        &|_| (),
+    )
+}
+
+fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanError> {
+    propose(inventories, &HeldShards::new(), root).map(|it| (it.plan, it.loss))
+}
+
 /// A node with one replica of data region 7, which has five voters.
 fn survivor(node: u64, epoch: u64, end: u32, last: (u64, u64)) -> Inventory {
     let places = Places { start: 0, end };
@@ -454,7 +471,7 @@ fn a_resealed_block_that_no_live_file_reads_is_still_to_be_examined() {
     // Two shards suffice only if the later code is 2+2.
     for (count, expected) in [(1, (0, false)), (2, (1, false)), (3, (1, true))] {
         let held = HeldShards::from([(NodeId(1), (0..count).map(later).collect())]);
-        let found = propose(core::slice::from_ref(&data), &held, None, ROOT).unwrap();
+        let found = propose(core::slice::from_ref(&data), &held, ROOT).unwrap();
         assert!(found.salvageable.is_empty());
         assert_eq!((found.unexamined_blocks, found.destroys_readable), expected);
     }
@@ -573,8 +590,7 @@ fn the_volumes_of_a_region_without_a_replica_are_named() {
         only.replicas = all.to_vec();
         only.replicas
             .retain(|(it, _)| it.region.is_none() || it.group != GroupId(missing));
-        let proposal =
-            propose(core::slice::from_ref(&only), &HeldShards::new(), None, ROOT).unwrap();
+        let proposal = propose(core::slice::from_ref(&only), &HeldShards::new(), ROOT).unwrap();
         assert_eq!(Vec::from_iter(&proposal.affected_volumes), expected);
         let mut readers = Vec::from_iter(proposal.pool_readers.values().map(|it| it.join(" ")));
         readers.sort();

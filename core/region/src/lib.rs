@@ -28,7 +28,6 @@ mod bootstrap;
 mod changed_pages;
 mod clock;
 mod clone;
-mod compat;
 mod content;
 mod courtesy;
 mod data;
@@ -81,7 +80,7 @@ mod volume_boundary;
 mod xattr;
 
 pub use polyfs_change_feed as change_feed;
-pub use polyfs_schema::{command, key, kv, large_map};
+pub use polyfs_schema::{command, kv, large_map};
 pub use polyfs_spill as spill;
 
 pub use apply::{apply, apply_at};
@@ -94,8 +93,6 @@ pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
 pub use usage::inode_usage;
 pub use volume_boundary::volume_of;
-
-pub use crate::compat::{cuts, found};
 
 /// The version of the records that tests encode by hand.
 #[cfg(test)]

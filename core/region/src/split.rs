@@ -17,7 +17,6 @@ use polyfs_schema::stored::Stored;
 use super::offline::Patch;
 use super::record;
 use super::{dir_lease, entry, intent};
-pub use crate::compat::Newborn;
 
 /// A new region that a split creates.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::place::{Bucket, Place};
 use polyfs_schema::request::Space;
 
-pub use crate::compat::Shares;
-
 /// The bytes or requests of each place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlaceLoads(SortedMap<Place, u64>);

@@ -55,7 +55,6 @@ const CHECKPOINT_OPERATIONS: u32 = 8;
 
 /// The kinds of disk operations. They may use different disks and threads, so one must not hide the stall of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskWork {
     /// A write and sync of the log.
     Log,

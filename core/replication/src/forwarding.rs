@@ -68,7 +68,6 @@ impl SlowLink {
 
 /// An uplink whose leader forwards.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Bottleneck {
     /// A second copy costs more than any hop.
     Slow(SlowLink),

@@ -106,7 +106,6 @@ pub(crate) struct Local {
 
 /// Why a peer's Raft messages are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Conflict {
     /// The replicas know different leaders of this term.
     #[error("term {0} has had two leaders")]

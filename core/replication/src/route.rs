@@ -99,7 +99,6 @@ impl Paths {
 
 /// An event that concerns the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Input {
     /// The paths may have changed, or the timeout has come.
     Changed,

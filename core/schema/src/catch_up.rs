@@ -161,7 +161,6 @@ pub struct StagedDifference {
 
 /// The old state of a range that a replica gave up in a split, kept until a replica on the same node replaces it. Level 10.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Remnant {
     /// The group whose state it was.
     pub group: GroupId,

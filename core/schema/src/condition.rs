@@ -8,7 +8,6 @@ use crate::ids::NodeId;
 
 /// How a node compares with its peers. A greater value is a worse place for a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Fitness {
     /// It is not much slower than its peers, although all may be slow.
     #[default]
@@ -23,7 +22,6 @@ pub enum Fitness {
 
 /// The part of a node that delays its work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Resource {
     /// One of its disks.
     #[default]
@@ -38,7 +36,6 @@ pub enum Resource {
 
 /// A node's verdict on itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Condition {
     /// The verdict.
     pub fitness: Fitness,
@@ -71,7 +68,6 @@ impl Condition {
 
 /// The figures by which a node's peers judge themselves. They are maxima, so that doubt favours the one who judges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PeerReport {
     /// Its own verdict.
     pub fitness: Fitness,

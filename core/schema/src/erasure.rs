@@ -162,7 +162,6 @@ impl Block {
 
 /// A chunk's progress towards sealing, in its record. Any write resets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Stage {
     /// The chunk may have been written just now.
     #[default]
@@ -187,7 +186,6 @@ impl Stage {
 
 /// A region's counters. A split copies them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct SealCounters {
     /// The last attempt assigned.
     pub attempt: AttemptId,

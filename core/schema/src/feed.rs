@@ -44,7 +44,6 @@ pub enum LoggedChange {
 
 /// A record with its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ChangeRecord {
     /// What changed.
     pub change: LoggedChange,
@@ -62,7 +61,6 @@ impl ChangeRecord {
 
 /// The state of one volume's log in one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct LogHead {
     /// False while the records of a stopped log are being deleted.
     pub is_on: bool,
@@ -89,7 +87,6 @@ pub struct Writer {
 
 /// The record of a [`Writer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct WritingMark {
     /// When it was last written.
     pub time: Timestamp,

@@ -49,7 +49,6 @@ pub enum Access {
 
 /// The keys and resources that a [`MetaOp`] uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Footprint<'a> {
     /// The place of its first key, whose region executes it. `None` if it applies to any region.
     pub place: Option<Place>,

@@ -11,7 +11,6 @@ use crate::wire::Call;
 
 /// What a node reports besides its [`Heartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HeartbeatExtras {
     /// The terms by which the master recognizes deposed leaders.
     pub terms: Option<ReplicaTerms>,

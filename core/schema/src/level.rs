@@ -3,8 +3,6 @@
 //! A message or record that an earlier release cannot read belongs to a new level, and is used only once the cluster reaches
 //! it. The master stores the cluster's level.
 
-mod compat;
-
 use core::fmt;
 
 use serde::{Deserialize, Serialize};

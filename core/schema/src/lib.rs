@@ -18,7 +18,6 @@ pub mod catch_up;
 pub mod clone;
 pub mod codec;
 pub mod command;
-mod compat;
 pub mod condition;
 pub mod data;
 pub mod deferred;
@@ -43,7 +42,6 @@ pub mod host;
 pub mod ids;
 #[cfg(not(test))]
 mod instances;
-pub mod key;
 pub mod kv;
 pub mod large_map;
 pub mod lease;
@@ -93,7 +91,6 @@ mod tests;
 pub mod time;
 pub mod txn;
 pub mod typed_reasons;
-#[doc(hidden)]
 pub mod versions;
 pub mod vfs;
 mod viewed;

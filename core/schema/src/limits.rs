@@ -6,8 +6,6 @@
 
 use core::time::Duration;
 
-pub use crate::compat::{FOUNDING_ROUNDS, GREETING_BYTES_MAX, GREETINGS_MAX};
-
 /// The interval between a Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT: Duration = Duration::from_millis(200);
 /// The shortest election timeout. A follower picks a random one between this and [`RAFT_ELECTION_MAX`].

@@ -26,7 +26,6 @@ pub const LABEL_BYTES_MAX: usize = 255;
 
 /// Identifies a mount to people. The master verifies only the volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MountName {
     /// The volume's name.
     pub volume: String,
@@ -38,7 +37,6 @@ pub struct MountName {
 
 /// The stuck and failed reads, or changes, of one mount in one region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Trouble {
     /// The region.
     pub region: GroupId,
@@ -77,7 +75,6 @@ impl Trouble {
 
 /// A mount's current troubles. It replaces the mount's earlier report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HealthReport {
     /// Identifies the mount's process. Random, so that no other mount can replace the report.
     pub id: u64,
@@ -105,7 +102,6 @@ impl HealthReport {
 
 /// What the master blames for a trouble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Culprit {
     /// The region has no leader.
     NoLeader,
@@ -144,7 +140,6 @@ impl Culprit {
 
 /// A trouble, as the master judges it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MountProblem {
     /// The mount.
     pub mount: MountName,
@@ -171,7 +166,6 @@ impl MountProblem {
 
 /// The master's record of a mount's latest loss of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WriteLoss {
     /// The mount.
     pub mount: MountName,
@@ -181,7 +175,6 @@ pub struct WriteLoss {
 
 /// What the master knows of all mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MountHealth {
     /// The worst first.
     pub problems: Vec<MountProblem>,

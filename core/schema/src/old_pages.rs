@@ -18,7 +18,6 @@ pub struct OldChunk {
 
 /// The record of an [`OldChunk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum OldChunkRecord {
     /// The chunk was not written yet. There is no page map.
     Absent,

@@ -49,7 +49,6 @@ pub struct TagReport {
 
 /// Where a volume's data is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VolumePlacement {
     /// The volume's name.
     pub name: String,
@@ -85,7 +84,6 @@ impl VolumePlacement {
 
 /// The part of the cluster's status that concerns tags and pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PlacementStatus {
     /// The nodes that have tags.
     pub tags: BTreeMap<NodeId, Tags>,

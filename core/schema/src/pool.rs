@@ -40,7 +40,6 @@ pub enum Replicas {
 
 /// Where a volume's data is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Policy {
     /// The number of copies.
     pub replicas: Replicas,
@@ -76,7 +75,6 @@ impl Policy {
 
 /// Why a policy cannot be met.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PolicyError {
     /// See [`check_tag`](crate::placement::check_tag).
     #[error(

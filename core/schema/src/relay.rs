@@ -23,7 +23,6 @@ pub struct TunnelId(pub u64);
 
 /// A message on one hop of a tunnel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum TunnelMessage {
     /// Asks a node to relay.
     Open {

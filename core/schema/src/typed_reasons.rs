@@ -13,7 +13,6 @@ use crate::status::{ClusterStatus, Verdict};
 
 /// A cluster's status, and the reasons for its health.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TypedStatus {
     /// The status. Its `why` has the released texts of `reasons`.
     pub status: ClusterStatus,

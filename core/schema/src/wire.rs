@@ -125,7 +125,7 @@ pub enum Message<R: RaftTypes> {
     },
     /// The sender's rollback alerts, repeated while there are any. Level 3.
     Alerts(Alerts),
-    /// Region requests with extensible headers. Sent only if both ends support level 4.
+    /// Reserved: no release sends it, and the receiver closes the connection.
     Batch(Vec<BatchedRequest>),
     /// The master is taking a snapshot. Level 6.
     Era {

@@ -55,7 +55,6 @@ pub enum WriterRefusal {
 
 /// The writes that a node has received from one mount since its last report. Level 9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WriteCount {
     /// A volume with a pool.
     pub volume: VolumeId,
@@ -79,7 +78,6 @@ impl WriteCount {
 
 /// The commits that a region's replica has received from one mount in [`Self::WINDOW`]. Level 10.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CommitCount {
     /// The region.
     pub group: GroupId,

@@ -14,7 +14,6 @@ use crate::engine;
 const SLOT: &str = "{{.Task.Slot}}";
 
 /// What a host can know about services.
-#[non_exhaustive]
 pub enum Membership {
     /// It is in no swarm.
     Standalone,

@@ -42,7 +42,6 @@ const FAILED_OPENS_MAX: usize = 256;
 
 /// Why [`sync`] failed.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum SyncError {
     /// The path cannot be opened.
     #[error(transparent)]

@@ -8,7 +8,6 @@ const NAME: &str = "polyfs";
 
 /// A mount's entry in the mount table.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct MountFlags {
     /// Refuse all changes.
     pub read_only: bool,

@@ -18,7 +18,6 @@ const LINE_BYTES_MAX: u64 = 2 << 20;
 
 /// A message from the mount to a reader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Message {
     /// Every call that ends from now on is reported or counted.
     Accepted,
@@ -54,7 +53,6 @@ impl Message {
 
 /// One call. Its fields are those of `polyfs trace --json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CallRecord {
     /// When it was reported, in microseconds since 1970.
     pub time_us: i64,
@@ -92,7 +90,6 @@ pub struct CallRecord {
 
 /// A [`Wait`], by its codes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WaitRecord {
     /// See [`Wait::resource`].
     pub resource: String,

@@ -24,7 +24,6 @@ pub fn address(device: &str) -> io::Result<SocketAddr> {
 
 /// Why a mount cannot be traced.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TraceError {
     /// The path or the socket cannot be read.
     #[error(transparent)]

@@ -27,7 +27,7 @@ ONE_WAY_SECONDS = 0.03
 QUEUE_SECONDS = 0.5
 FILE_BYTES = 80 << 20
 SENT_MAX = 1.3
-LOG = "warn,openraft=error,polyfs_node::raft::network=info"
+LOG = "warn,openraft=error,polyfs_raft::network=info"
 TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
 
 

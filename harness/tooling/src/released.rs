@@ -25,7 +25,7 @@ pub fn all() -> impl Iterator<Item = &'static str> {
 }
 
 /// Replaces the directory `source` with a checkout of `commit`.
-pub fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
+fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
     workspace
         .git(&["cat-file", "-e", commit])
         .with_context(|| {

@@ -4,7 +4,6 @@
 #![warn(missing_docs)]
 
 mod access;
-mod compat;
 pub mod diagnosis;
 pub mod feed;
 pub mod fsck;

@@ -66,7 +66,6 @@ pub async fn policy_warnings<R: Runtime>(
 #[error(
     "the data of volume {volume} is unavailable: start the nodes that hold it; `polyfs status` shows them, and what to do if they are lost"
 )]
-#[non_exhaustive]
 pub struct Outage {
     /// The volume's name.
     pub volume: String,

@@ -18,7 +18,6 @@ use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::Access;
-pub use crate::compat::Known;
 
 /// How long to wait for the election of a master.
 const ELECTION_WAIT: Duration = Duration::from_secs(4);

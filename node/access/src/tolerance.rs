@@ -29,7 +29,6 @@ const PROBED_NODES_MAX: usize = 9;
 
 /// How much an assessment may cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Depth {
     /// As [`Self::Normal`], but a node counts as stopped unless it responds within about a second.
     Quick,
@@ -44,7 +43,6 @@ pub type RoundTrips = BTreeMap<(NodeId, NodeId), Option<Duration>>;
 
 /// What may stop now, and the measurements behind that.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Assessment {
     /// The result. It knows no waypoints.
     pub tolerance: Tolerance,

@@ -12,7 +12,7 @@ use super::InodeCallback;
 use crate::health::Reporter;
 
 /// The log target of these messages. Each names a different file, so a rate limiter must let all of them through.
-pub const LOSS_LOG_TARGET: &str = "polyfs_node::client::losses";
+pub const LOSS_LOG_TARGET: &str = "polyfs_driver::losses";
 
 #[derive(Default)]
 pub(super) struct Losses {
@@ -63,7 +63,7 @@ impl Losses {
         let is_repeated = self.last.lock().replace(notice.clone()).as_ref() == Some(notice);
         match notice.loss {
             Some(cause) if is_repeated => {
-                tracing::error!(name: LogEvent::WritesLost.name(), target: "polyfs_node::client", %path, ino, "more writes could not be saved: {cause}");
+                tracing::error!(name: LogEvent::WritesLost.name(), target: "polyfs_driver", %path, ino, "more writes could not be saved: {cause}");
             }
             Some(cause) => {
                 tracing::error!(name: LogEvent::WritesLost.name(), target: LOSS_LOG_TARGET, %path, ino, "writes could not be saved: {cause}")

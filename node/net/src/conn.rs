@@ -21,14 +21,11 @@ use futures::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_collections::SortedMap;
 use polyfs_replication::congestion::Window;
-use polyfs_schema::batch::{self, BatchedRequest};
 use polyfs_schema::codec::DecodeError;
-use polyfs_schema::extensions::Extensions;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{BULK_BYTES_MIN, ROUND_TRIP_MAX, SILENCE_MAX};
-use polyfs_schema::request::Request;
 use polyfs_schema::security::Principal;
 use polyfs_schema::time::Instant;
 
@@ -338,7 +335,7 @@ impl Conn {
         let mut guard = self.out.lock();
         let out = guard.as_mut().ok_or(Refused::Stopping)?;
         out.outbox.push(message, frame)?;
-        if matches!(message, Message::Call { .. } | Message::Batch(_)) {
+        if matches!(message, Message::Call { .. }) {
             if !out.awaits_peer() {
                 self.begin_waiting(out);
             }
@@ -417,42 +414,6 @@ impl Conn {
             && let Err(refused) = self.send(&Message::Call { id, body }, payload)
         {
             self.fail(id, refused);
-        }
-    }
-
-    /// Sends requests in one frame, whose size limits the caller must respect. Each is answered as in [`Self::ask`]. A peer
-    /// below [`Level::VOLUMES`] gets single calls without extensions, and no request that has a critical one.
-    pub fn ask_batch(&self, requests: Vec<OutgoingRequest>) {
-        let (mut batch, mut payloads) = (Vec::new(), Vec::new());
-        for OutgoingRequest {
-            request,
-            extensions,
-            payload,
-            answer,
-        } in requests
-        {
-            if !self.peer_knows(Level::VOLUMES) {
-                match extensions.unknown_critical(&[]) {
-                    Some(_) => answer(Reply::Refused(Refused::UnknownExtension), Bytes::new()),
-                    None => self.ask(Call::Request(request), vec![payload], answer),
-                }
-            } else if let Some(id) = self.register(answer) {
-                batch.push(BatchedRequest {
-                    id,
-                    extensions,
-                    request,
-                    payload_bytes: payload.len(),
-                });
-                payloads.push(payload);
-            }
-        }
-        let ids: Vec<u64> = batch.iter().map(|it| it.id).collect();
-        if !ids.is_empty()
-            && let Err(refused) = self.send(&Message::Batch(batch), payloads)
-        {
-            for id in ids {
-                self.fail(id, refused);
-            }
         }
     }
 
@@ -720,22 +681,9 @@ impl Conn {
                     answer(body, payload);
                 }
             }
-            // Each request takes the path of a single call, including its authorisation.
-            Message::Batch(requests) => {
-                self.record_activity(false);
-                let Ok(requests) = batch::unpack(requests, payload) else {
-                    tracing::warn!("received an invalid request batch; closing the connection");
-                    return self.close();
-                };
-                for (batched, payload) in requests {
-                    let (id, body) = (batched.id, Call::Request(batched.request));
-                    match batched.extensions.unknown_critical(&[]) {
-                        Some(_) => {
-                            self.reply(id, Reply::Refused(Refused::UnknownExtension), Bytes::new())
-                        }
-                        None => self.arrived(Message::Call { id, body }, payload, incoming),
-                    }
-                }
+            Message::Batch(_) => {
+                tracing::warn!("received a reserved message; closing the connection");
+                self.close();
             }
             Message::Appended { stream, result } => {
                 self.record_activity(true);
@@ -751,18 +699,6 @@ impl Conn {
             }
         }
     }
-}
-
-/// One request for [`Conn::ask_batch`].
-pub struct OutgoingRequest {
-    /// The fixed header and the body.
-    pub request: Request,
-    /// Optional header fields.
-    pub extensions: Extensions,
-    /// Bulk data.
-    pub payload: Bytes,
-    /// Receives the reply.
-    pub answer: Answerer,
 }
 
 /// Unregisters a pending request when dropped.

@@ -4,7 +4,6 @@
 #![warn(missing_docs)]
 
 mod commits;
-mod compat;
 pub mod conn;
 pub mod find;
 pub mod frame;

@@ -10,7 +10,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, SessionId};
 use polyfs_schema::level::Level;
 
-pub use crate::compat::Way;
 use crate::conn::{Conn, Peer};
 use crate::wire::Message;
 

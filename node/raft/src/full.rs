@@ -14,8 +14,6 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{DataOp, RequestBody};
 use polyfs_schema::time::Instant;
 
-pub use crate::compat::is_taken;
-
 /// A node that has not repeated its report for this long has space again, or is down.
 const FULL_FOR: Duration = Duration::from_secs(2);
 

@@ -16,8 +16,6 @@ use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;
 use thiserror::Error;
 
-pub use crate::compat::NodeEnd;
-
 /// Why a node stops by itself. It serves nothing more, and its process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NodeFailure {

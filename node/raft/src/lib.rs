@@ -16,7 +16,6 @@ mod batch_timers;
 mod campaign_delay;
 mod catch_up;
 pub mod checksummed_file;
-mod compat;
 pub mod config;
 mod confirmations;
 pub mod consensus;
@@ -67,5 +66,3 @@ pub mod wakeups;
 pub mod zone;
 
 pub use polyfs_net::replica::{history, holding};
-
-pub use crate::compat::{pace, quiet, sealed_file, witness};

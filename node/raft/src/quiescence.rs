@@ -32,7 +32,6 @@ use super::consensus::Raft;
 use super::replica::Replica;
 use super::types::{LogId, TypeConfig, plain_id, term_of};
 use super::wakeups::{WakeReason, Wakeups};
-pub use crate::compat::{Lull, Pulse};
 
 /// A coalesced heartbeat: the last entry of each quiescent group that the sender leads.
 pub type CoalescedHeartbeat = BTreeMap<GroupId, LogId>;

@@ -9,8 +9,6 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::time::Instant;
 
-pub use crate::compat::Pace;
-
 /// A waiting sender notices a new rate within this time.
 const RECHECK: Duration = Duration::from_secs(1);
 

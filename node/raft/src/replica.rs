@@ -51,7 +51,6 @@ use super::rate_limit::RateLimiter;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::types::{LogId, TypeConfig};
 use super::vote_observer::{Granted, VoteObserver};
-pub use crate::compat::Ground;
 
 /// The sending end of a stream of appends.
 pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;

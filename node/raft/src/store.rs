@@ -24,7 +24,6 @@ use polyfs_store::wal::{
 use thiserror::Error;
 
 use crate::checksummed_file::with_reserve;
-pub use crate::compat::Room;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::layout::LOG_SEGMENTS;
 pub use crate::layout::{DiskSpace, SHARD_LINEAGE};
@@ -64,7 +63,6 @@ impl StoreConfig {
 }
 
 /// An open store, not yet in use.
-#[non_exhaustive]
 pub struct Store<R: Runtime> {
     /// Its identity. The boot number of this start is already durable.
     pub identity: StoreIdentity,

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 
 use super::types::Vote;
-pub use crate::compat::Witness;
 
 /// A vote that was granted to another replica, just before the response is sent.
 #[derive(Clone, Debug)]

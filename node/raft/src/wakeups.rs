@@ -10,7 +10,6 @@ use polyfs_schema::time::Instant;
 
 /// Why a quiescent replica must wake, although no client waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WakeReason {
     /// It has no leader.
     Election,

@@ -14,7 +14,6 @@ use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Salt};
 
-pub use crate::compat::{Founding, found, found_once};
 use crate::node::{Node, NodeError};
 
 /// The parameters of a bootstrap.

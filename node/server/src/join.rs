@@ -33,7 +33,6 @@ use polyfs_schema::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
-pub use crate::compat::Broken;
 use crate::groups::leader_report;
 use crate::membership::MembershipCheck;
 use crate::node::Node;

@@ -4,7 +4,6 @@
 mod admission;
 pub mod bootstrap;
 mod compare;
-mod compat;
 mod context;
 mod diagnosis;
 mod erasure;

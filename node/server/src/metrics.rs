@@ -3,7 +3,6 @@
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::metrics::Histogram;
 
-pub use crate::compat::mean_sync_time;
 use crate::node::Node;
 pub use crate::node_metrics::{Counters, NodeMetrics, REQUESTS};
 

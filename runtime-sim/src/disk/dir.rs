@@ -21,11 +21,6 @@ pub struct SimDir(Backend<DriveDir, MemoryDir>);
 /// One open file, of one boot.
 pub struct SimDisk(Backend<DriveFile, MemoryDisk>);
 
-/// Part of the released API. The backend closes the file.
-impl Drop for SimDisk {
-    fn drop(&mut self) {}
-}
-
 impl SimDir {
     pub(super) fn on_drive(dir: DriveDir) -> Self {
         Self(Backend::Drive(dir))

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// A kind of operation that can be slow by itself. The *data files* hold file data, and may have a disk of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskOperation {
     /// Each sync of any file or of the directory.
     Sync,

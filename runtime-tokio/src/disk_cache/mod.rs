@@ -25,7 +25,6 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The counters of one [`DiskCache`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CacheStats {
     /// Bytes that were found.
     pub hit_bytes: u64,

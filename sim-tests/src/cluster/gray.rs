@@ -25,7 +25,6 @@ pub enum Direction {
 
 /// A way to half fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GrayFault {
     /// Every sync takes this long.
     SlowSyncs(Duration),

@@ -2,16 +2,14 @@
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_net::conn::OutgoingRequest;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::replica::history::{Announcement, History};
 use polyfs_net::replica::{Membership, SnapshotMeta, StoredMembership, Vote, log_id};
-use polyfs_net::wire::{Refused, Reply};
+use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::state::SetAside;
 use polyfs_region as region;
 use polyfs_schema::codec;
-use polyfs_schema::extensions::{Extensions, Tag};
-use polyfs_schema::ids::{Fence, GroupId, Lineage, NodeId, ReplicaId, SessionId, VolumeId};
+use polyfs_schema::ids::{Fence, GroupId, Lineage, NodeId, ReplicaId, SessionId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::node::{HistoryRecord, SetAsideList, VoteRecord};
 use polyfs_schema::place::Ino;
@@ -81,7 +79,7 @@ fn term_histories_match_their_golden_bytes() {
 }
 
 #[test]
-fn batches_and_command_levels_are_used_only_at_level_4() {
+fn command_levels_are_used_only_at_level_4() {
     for (newest, logged) in [
         (Level::SPLITS, Level::FIRST),
         (Level::VOLUMES, Level::VOLUMES),
@@ -113,42 +111,21 @@ fn batches_and_command_levels_are_used_only_at_level_4() {
                 .await
                 .unwrap();
 
-            let writes = [
-                (0, "ab", Tag::VOLUME),
-                (1, "refused", Tag(0xffff)),
-                (2, "cde", Tag(0x7fff)),
-            ];
-            let (batch, replies): (Vec<_>, Vec<_>) = writes
-                .into_iter()
-                .map(|(offset, data, tag)| {
-                    let write = DataOp::Write {
-                        chunk,
-                        fence: Fence(0),
-                        offset,
-                    };
-                    let mut request = request(line.epoch.0, RequestBody::DataOp(write));
-                    (request.header.group, request.header.session) = (group, SessionId::CLUSTER);
-                    let (sender, reply) = oneshot::channel();
-                    let outgoing = OutgoingRequest {
-                        request,
-                        extensions: Extensions::default().with(tag, &VolumeId(1)),
-                        payload: Bytes::from(data),
-                        answer: Box::new(move |reply, _| drop(sender.send(reply))),
-                    };
-                    (outgoing, reply)
-                })
-                .unzip();
-            conn.ask_batch(batch);
-            let replies = futures::future::try_join_all(replies).await.unwrap();
-            let done = Reply::Answer(Answer::Data(Ok(DataReply::Done)));
-            assert_eq!(
-                replies,
-                [
-                    done.clone(),
-                    Reply::Refused(Refused::UnknownExtension),
-                    done
-                ]
+            let write = DataOp::Write {
+                chunk,
+                fence: Fence(0),
+                offset: 0,
+            };
+            let mut request = request(line.epoch.0, RequestBody::DataOp(write));
+            (request.header.group, request.header.session) = (group, SessionId::CLUSTER);
+            let (sender, reply) = oneshot::channel();
+            conn.ask(
+                Call::Request(request),
+                vec![Bytes::from("abcde")],
+                Box::new(move |reply, _| drop(sender.send(reply))),
             );
+            let done = Reply::Answer(Answer::Data(Ok(DataReply::Done)));
+            assert_eq!(reply.await, Ok(done));
 
             let replica = cluster.nodes[&leader].replica(group).unwrap();
             let found = replica

@@ -15,17 +15,35 @@ use polyfs_access::fsck;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Entry;
 use polyfs_net::runtime::Lane;
-use polyfs_recovery::{HeldShards, Loss, Plan, PlanError};
+use polyfs_recovery::{
+    HeldShards, Inventory, Loss, Plan, PlanError, Proposal, ResealedLayouts, Survivors,
+};
 use polyfs_region::offline::InodeRecord;
 use polyfs_runtime_sim::SimDir;
 use polyfs_schema::place::Ino;
 use polyfs_server::offline::salvage::{Salvage, Sink};
-use polyfs_server::offline::{Image, held_shards, rebuild, resealed_layouts};
-use polyfs_store::disk::Dir as _;
+use polyfs_server::offline::{Image, OfflineError, held_shards, rebuild, resealed_layouts};
+use polyfs_store::disk::Dir;
 
 use crate::nodes::support::cluster::{Cluster, name, store_config};
 use crate::nodes::support::images::PlainImages as _;
 use crate::nodes::support::{data_dir, each, once, restarted, seeds, time};
+
+fn propose(
+    survivors: &[Inventory],
+    shards: &HeldShards,
+    resealed: Option<&ResealedLayouts>,
+) -> Result<Proposal, PlanError> {
+    rebuild::propose_spilling(&mut Survivors::of(survivors, shards)?, resealed, &|_| ())
+}
+
+fn plan_of(survivors: &[Inventory]) -> Result<(Plan, Loss), PlanError> {
+    propose(survivors, &HeldShards::new(), None).map(|it| (it.plan, it.loss))
+}
+
+fn apply<D: Dir>(dirs: &[Arc<D>], plan: &Plan) -> Result<(), OfflineError> {
+    rebuild::apply(dirs, plan, &store_config(), &|_, _| ())
+}
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -110,15 +128,12 @@ fn plan(dirs: &[Arc<SimDir>]) -> Result<(Plan, Loss), PlanError> {
         images.push(image);
     }
     let resealed = resealed_layouts(&images).expect("it is sound");
-    let mut spilled = polyfs_recovery::Survivors::new(&polyfs_recovery::Scratch::in_memory());
+    let mut spilled = Survivors::new(&polyfs_recovery::Scratch::in_memory());
     for image in &images {
         rebuild::add_survivor(&mut spilled, image, &|_, _| ()).expect("it is sound");
     }
     let proposal = rebuild::propose_spilling(&mut spilled, Some(&resealed), &|_| ());
-    assert_eq!(
-        proposal,
-        rebuild::propose(&survivors, &shards, Some(&resealed))
-    );
+    assert_eq!(proposal, propose(&survivors, &shards, Some(&resealed)));
     proposal.map(|it| (it.plan, it.loss))
 }
 
@@ -177,7 +192,7 @@ async fn restart(cluster: &mut Cluster, survivors: &[u64]) {
 pub(super) async fn recover(cluster: &mut Cluster, survivors: &[u64]) -> (Plan, Loss) {
     let (plan, loss) = plan(&dirs(cluster, survivors)).expect("a quorum is lost");
     for dir in dirs(cluster, survivors) {
-        rebuild::apply(&[dir], &plan, &store_config()).expect("it is applied");
+        apply(&[dir], &plan).expect("it is applied");
     }
     restart(cluster, survivors).await;
     (plan, loss)
@@ -244,7 +259,7 @@ fn a_learner_is_recovered_whenever_the_power_fails() {
         for cut in 0.. {
             let dir = restarted(&original, 0);
             dir.cut_power_after(cut);
-            let done = rebuild::apply(&[data_dir(&dir)], &first, &store_config());
+            let done = apply(&[data_dir(&dir)], &first);
             cluster.dirs.insert(2, restarted(&dir, cut));
             dir.scrap();
             let after = dirs(&cluster, &[2]);
@@ -252,7 +267,7 @@ fn a_learner_is_recovered_whenever_the_power_fails() {
             match resumed.map_or_else(|| plan(&after).map(|it| it.0), Ok) {
                 Ok(again) => {
                     assert_eq!(again, first, "cut {cut}");
-                    rebuild::apply(&after, &again, &store_config()).unwrap();
+                    apply(&after, &again).unwrap();
                 }
                 Err(error) => assert_eq!(error, PlanError::NothingLost),
             }
@@ -296,7 +311,7 @@ fn a_recovery_that_reached_one_of_two_survivors_can_be_planned_again() {
         let files = fill(&cluster, 1, 1..4).await;
         kill_all(&mut cluster).await;
         let (first, _) = plan(&dirs(&cluster, &[1, 4])).unwrap();
-        rebuild::apply(&dirs(&cluster, &[1]), &first, &store_config()).unwrap();
+        apply(&dirs(&cluster, &[1]), &first).unwrap();
         recover(&mut cluster, &[1, 4]).await;
         verify(&mut cluster, &[1, 4], files).await;
         assert!(matches!(

@@ -18,7 +18,6 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// Why an encrypted store cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum KeyError {
     /// No disk key was given.
     #[error("it is encrypted; pass its key with --disk-key-file FILE")]
@@ -43,7 +42,6 @@ pub enum KeyError {
 
 /// The content of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Slot {
     /// The wrapped store key.
     Wrapped([u8; WRAPPED_BYTES]),

@@ -60,10 +60,6 @@ fn encrypted_name(name: &str) -> Option<&str> {
     (is_numbered || name == DATABASE || name == RECOVERY_PLAN).then_some(name)
 }
 
-// Its only mutable state is a list of spare buffers. Types that contain it were released as unwind safe.
-impl std::panic::UnwindSafe for StoreCipher {}
-impl std::panic::RefUnwindSafe for StoreCipher {}
-
 /// Translates the reads and writes of one file. The default is that of a plain file.
 #[derive(Clone, Default)]
 pub struct FileCipher(Option<Arc<EncryptedFile>>);

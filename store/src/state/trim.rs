@@ -24,7 +24,6 @@ const CALL_BLOCKS: u64 = 32;
 
 /// What remains after a step of [`StateDb::trim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Trim {
     /// Nothing, until the next checkpoint.
     Done,

@@ -14,7 +14,6 @@ use crate::selection::is_within;
 
 /// The result of [`browse`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Contents {
     /// The chosen backup.
     pub summary: Summary,

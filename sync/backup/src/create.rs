@@ -21,7 +21,6 @@ const UPLOAD_THREADS: usize = 4;
 
 /// How far a backup has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// Names of every type.
     pub entries: u64,

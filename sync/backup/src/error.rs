@@ -10,7 +10,6 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// Why a command failed. None of these leaves a finished backup in a worse state.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The target failed at this action.
     #[error("cannot {0}: {1}")]

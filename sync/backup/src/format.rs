@@ -264,7 +264,6 @@ pub struct SnapshotId {
 
 /// The options that a restored volume gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VolumeOptions {
     /// Its limits.
     pub quota: Quota,
@@ -278,7 +277,6 @@ pub struct VolumeOptions {
 
 /// What a backup records beside its manifest, which release 67875bb could not read with more fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Extras {
     /// The limit on the bytes of the volume's snapshots.
     pub snapshot_limit: Option<u64>,
@@ -312,7 +310,6 @@ impl Default for Extras {
 
 /// The description of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Summary {
     /// Twelve random hexadecimal digits.
     pub id: String,

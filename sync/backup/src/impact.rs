@@ -14,7 +14,6 @@ const PATHS_MAX: usize = 10_000;
 
 /// What a restore of one backup would lack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Impact {
     /// The number of files that have lost data.
     pub files: usize,

@@ -83,9 +83,6 @@ pub(crate) type Fetched = std::result::Result<Vec<u8>, Fault>;
 #[derive(Default)]
 pub(crate) struct Gaps(Mutex<SortedMap<usize, Option<Fault>>>);
 
-// Each update is one insertion, so a panic leaves the map consistent. `Restore` was released with this trait.
-impl std::panic::RefUnwindSafe for Gaps {}
-
 impl Gaps {
     pub(crate) fn indexes(&self) -> Vec<usize> {
         let all = self.0.lock();

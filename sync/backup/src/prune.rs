@@ -23,7 +23,6 @@ const ABANDONED_AFTER_MIN: Duration = Duration::from_secs(3600);
 
 /// What [`prune`] removes. By default it keeps every backup.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct PruneOptions {
     /// Backups that this does not keep are removed.
     pub retention: Option<Retention>,
@@ -39,7 +38,6 @@ pub struct PruneOptions {
 
 /// The result of [`prune`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Pruned {
     /// The number of backups that remain.
     pub kept: usize,

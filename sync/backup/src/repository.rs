@@ -88,7 +88,6 @@ impl ManifestName {
 
 /// The backups in a repository.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Listing {
     /// By volume, and oldest first.
     pub backups: Vec<Summary>,

@@ -12,7 +12,6 @@ use polyfs_schema::time::Timestamp;
 /// The rules count the backups of a name. The last backup of every earlier volume of that name also stays, because its
 /// successor may not have its data.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Retention {
     /// For each interval: the newest backup of so many periods that have one.
     pub rules: Schedule,

@@ -18,7 +18,6 @@ const RECHECKS_MAX: usize = 64;
 
 /// The result of [`verify_next`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Share {
     /// Includes the damage that earlier shares found, as long as a backup needs those packs.
     pub found: Verification,

@@ -18,7 +18,6 @@ const PACK_THREADS: usize = 4;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Verification {
     /// The IDs of the backups that can be restored completely.
     pub intact: Vec<String>,

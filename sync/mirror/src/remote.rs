@@ -17,7 +17,6 @@ pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// How a file is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Inode {
     /// Equal for the names of one file.
     pub number: u64,
@@ -41,7 +40,6 @@ impl Inode {
 
 /// The capacity of a tree's filesystem or quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Space {
     /// What the mirror can still write.
     pub available_bytes: u64,
@@ -252,7 +250,6 @@ pub enum Rename {
 
 /// The result of [`Remote::list_tree`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum TreeListing {
     /// The directories must be listed one by one.
     Unavailable,

@@ -16,7 +16,6 @@ pub struct EntryPath(Vec<u8>);
 
 /// Why bytes are not an [`EntryPath`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum PathError {
     /// It has the component `..`.
     #[error("the path contains `..`")]
@@ -162,7 +161,6 @@ impl Device {
 
 /// A file type, with the data that only this type has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     /// A directory.
     Directory,
@@ -184,7 +182,6 @@ pub enum Kind {
 
 /// The attributes of an inode that a copy keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Metadata {
     /// Permission, set-ID and sticky bits.
     pub mode: u16,

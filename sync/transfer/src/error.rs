@@ -9,7 +9,6 @@ use crate::EntryPath;
 
 /// Why a copy failed. The destination is then incomplete.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The source cannot supply an entry.
     #[error("cannot read {0}: {1}")]

@@ -17,7 +17,6 @@ const KEPT_MAX: usize = 10_000;
 
 /// What became of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Loss {
     /// It is not in the destination.
     Entry,
@@ -33,7 +32,6 @@ pub enum Loss {
 
 /// An entry that was not copied exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Problem {
     /// Its path in the source.
     pub path: EntryPath,

@@ -46,7 +46,6 @@ pub fn unexpected() -> io::Error {
 }
 
 /// A chunk whose content is still to be read.
-#[non_exhaustive]
 pub struct Chunk {
     /// The file's name.
     pub path: Arc<EntryPath>,

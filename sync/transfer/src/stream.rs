@@ -47,7 +47,6 @@ pub trait Sink: Send {
 
 /// The size of a tree, or of the part that has been copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Totals {
     /// Names of every type.
     pub entries: u64,

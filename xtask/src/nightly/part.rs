@@ -12,15 +12,13 @@ use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak, sys
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
-use crate::{api, arm64, fuzz, kernels, planted, released};
+use crate::{arm64, fuzz, kernels, planted};
 
 const FUZZ_SECONDS: u64 = 60;
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Part {
-    /// The public Rust API, compared with each release
-    Api,
     /// Every test with all its seeds, and the long tests that `cargo test` ignores
     Tests,
     /// 4,000 seeds of core's machines in each of six fault profiles
@@ -93,7 +91,6 @@ impl Part {
 
     pub(super) fn definition(self) -> Definition {
         match self {
-            Self::Api => minutes(10, public_api),
             Self::Tests => minutes(75, ignored_tests::long),
             Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Durable, 4_000)),
             Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Durable, 5_000)),
@@ -180,14 +177,6 @@ fn guests<'a>(
 
 fn guest_of(item: &str) -> &str {
     item.split_once(' ').map_or(item, |(guest, _)| guest)
-}
-
-fn public_api(setup: Setup<'_>) -> Result<Suite<'_>> {
-    let replay = |commit: &str| format!("cargo xtask nightly api --only {commit}");
-    Ok(Suite::new("releases", released::all(), replay, move || {
-        let checker = api::Checker::new(setup.workspace)?;
-        Ok(move |commit: &str, _| Ok(checker.check(commit).into()))
-    }))
 }
 
 fn old_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {

@@ -336,7 +336,7 @@ fn budgets_are_parsed_and_the_defaults_fit_into_ten_hours() {
     let arguments = parse("--part-budget fuzz=90s --part-budget 2h50m").unwrap();
     let cap = |time| PartBudget::Cap(seconds(time));
     assert_eq!(arguments.part_budget(Part::Fuzz), cap(90));
-    assert_eq!(arguments.part_budget(Part::Api), cap(170 * 60));
+    assert_eq!(arguments.part_budget(Part::Tests), cap(170 * 60));
     for wrong in ["5", "0s", "-1s", "nope=1s", "fuzz="] {
         assert!(parse(&format!("--part-budget={wrong}")).is_err(), "{wrong}");
     }

@@ -1,7 +1,7 @@
 //! Limits import cycles among sibling modules.
 //!
 //! The modules of one folder form a graph, in which a module includes its submodules. Test code is left out, and so
-//! are `compat` modules, which are only re-exported, and imports of the parent's own items.
+//! are imports of the parent's own items.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn check(sources: &[Source], exceptions: &mut Exceptions, findings: &mut Vec<Finding>) {
     let mut folders: BTreeMap<(&str, ModulePath), Graph> = BTreeMap::new();
-    for source in sources.iter().filter(|it| !it.is_test() && !it.is_compat()) {
+    for source in sources.iter().filter(|it| !it.is_test()) {
         let Some(module) = module_path(source) else {
             continue;
         };

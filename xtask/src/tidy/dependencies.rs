@@ -11,7 +11,6 @@ use crate::workspace::{Package, Workspace};
 #[rustfmt::skip]
 const ALLOWED: &[(&str, &str)] = &[
     ("cli", "cli-support commands fuse mount runtime-tokio store"),
-    ("args", "command-line master schema"),
     ("command-line", "master schema"),
     ("commands", "access backup briefcase cli-support client command-line connect console daemon docker driver fuse kubernetes master mirror mirror-runner mount net recovery change-feed region remotes runtime-tokio schema supervisor threads transfer log"),
     ("connect", "access client driver net runtime-tokio schema"),
@@ -19,7 +18,6 @@ const ALLOWED: &[(&str, &str)] = &[
     ("mount", "access cli-support client connect driver fuse net runtime-tokio schema threads"),
     ("cli-support", "net schema"),
     ("console", "threads"),
-    ("core", "client decoders erasure master recovery change-feed region replication schema"),
     ("change-feed", "collections schema"),
     ("client", "collections schema log"),
     ("collections", ""),
@@ -42,14 +40,13 @@ const ALLOWED: &[(&str, &str)] = &[
     ("client-tests", ""),
     ("feature-tests", ""),
     ("decoders", "master recovery schema"),
-    ("fuzz", "backup briefcase client command-line decoders fuse kubernetes master mirror model net raft change-feed region schema server store transfer"),
+    ("fuzz", "backup briefcase client command-line decoders fuse kubernetes mirror model net raft change-feed region schema server store transfer"),
     ("model", "change-feed client collections master region schema"),
     ("processes", ""),
     ("seeds", ""),
     ("threads", ""),
     ("timeline", ""),
     ("jepsen", "client model processes schema timeline"),
-    ("node", "access driver net raft schema server"),
     ("access", "collections erasure master net change-feed region schema log"),
     ("driver", "access client collections erasure master net schema log"),
     ("net", "collections replication schema store log"),
@@ -120,9 +117,6 @@ const AT_HOME: &[(&str, &[&str], &str)] = &[
         "encode and decode through polyfs_schema::codec",
     ),
 ];
-
-/// Crates that keep the released paths, for users outside the workspace.
-const FACADES: &[&str] = &["polyfs-args", "polyfs-core", "polyfs-node"];
 
 /// Executors that a crate generic over `Runtime` may test itself with.
 const EXECUTORS: &[&str] = &["tokio", "openraft-rt-tokio"];
@@ -204,19 +198,14 @@ fn check_package(workspace: &Workspace, package: &Package, findings: &mut Vec<Fi
     }
 }
 
-/// A development dependency must not reach back to the crate itself (its types would exist twice), nor be a facade.
+/// A development dependency must not reach back to the crate itself (its types would exist twice).
 fn check_development(
     workspace: &Workspace,
     package: &Package,
     name: &str,
     report: &mut impl FnMut(&str, String),
 ) {
-    if FACADES.contains(&name) {
-        report(
-            name,
-            format!("{name} only re-exports: depend on the crate that defines the item"),
-        );
-    } else if reaches(workspace, name, &package.name) {
+    if reaches(workspace, name, &package.name) {
         report(
             name,
             format!(
@@ -322,8 +311,6 @@ mod tests {
     #[test]
     fn arrows_that_go_the_wrong_way_are_found() {
         let found = findings(vec![
-            package("polyfs-core", &[]),
-            package("polyfs-schema", &[("polyfs-core", Some("dev"))]),
             package("polyfs-store", &[("polyfs-net", Some("dev"))]),
             package(
                 "polyfs-net",
@@ -336,11 +323,10 @@ mod tests {
             package("polyfs-model", &[("polyfs-schema", None)]),
             package("polyfs-new", &[]),
         ]);
-        assert_eq!(found.len(), 5, "{found:#?}");
-        assert!(found[0].contains("only re-exports"));
-        assert!(found[1].contains("polyfs-net depends on polyfs-store"));
-        assert!(found[2].contains("not on polyfs-model"));
-        assert!(found[3].contains("may name tokio"));
-        assert!(found[4].contains("not in the table"));
+        assert_eq!(found.len(), 4, "{found:#?}");
+        assert!(found[0].contains("polyfs-net depends on polyfs-store"));
+        assert!(found[1].contains("not on polyfs-model"));
+        assert!(found[2].contains("may name tokio"));
+        assert!(found[3].contains("not in the table"));
     }
 }

@@ -4,7 +4,6 @@
 //! `xtask/tidy-exceptions.toml` lists what is known and why; an exception that is no longer needed is a finding too,
 //! so that the list only shrinks.
 
-mod compat;
 mod crates;
 mod cycles;
 mod dependencies;
@@ -83,11 +82,6 @@ impl Source {
             || self.path.starts_with(&benchmarks)
     }
 
-    /// Whether it is a `compat` module, or part of one.
-    pub(crate) fn is_compat(&self) -> bool {
-        self.path.ends_with("/compat.rs") || self.path.contains("/compat/")
-    }
-
     /// A finding at a line of it.
     pub(crate) fn at(&self, line: usize, text: impl Into<String>) -> Finding {
         Finding {
@@ -111,7 +105,6 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let mut findings = dependencies::check(workspace);
     shared_build::check(workspace, &mut findings)?;
     let sources = sources(workspace)?;
-    compat::check(&sources, &mut findings);
     crates::check(&sources, &mut findings);
     cycles::check(&sources, &mut exceptions, &mut findings);
     for source in &sources {

@@ -31,7 +31,6 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Counters of a mount's deferred metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeferredStats {
     /// The changes that are acknowledged but not yet committed.
     pub queued: u64,

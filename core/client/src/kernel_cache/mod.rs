@@ -35,7 +35,6 @@ pub enum AttrReply {
 
 /// What a mount knows of a file in use. Successive values never go back in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FileVersion {
     /// The latest attributes, including buffered writes.
     pub attr: Attr,

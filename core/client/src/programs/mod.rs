@@ -84,7 +84,6 @@ pub trait Host: fmt::Debug + Send + Sync {
 
 /// Why a program is fenced. Paths are relative to the mount point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FenceCause {
     /// Another mount has written into its file.
     FileWritten(Vec<u8>),

@@ -16,7 +16,6 @@ pub struct Sources(Vec<(NodeId, SurveyedReplica)>);
 
 /// Where to read a place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Source {
     /// The region.
     pub group: GroupId,
@@ -31,7 +30,6 @@ pub struct Source {
 
 /// How old and how complete a volume's readable state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Staleness {
     /// Changes after this time may be missing. `None` if some replica's age is unknown.
     pub horizon: Option<Timestamp>,

@@ -70,7 +70,7 @@ impl Conditions {
                 node,
                 address,
             },
-            Resource::Network | _ => HealthReason::NetworkSlow {
+            Resource::Network => HealthReason::NetworkSlow {
                 millis,
                 node,
                 address,

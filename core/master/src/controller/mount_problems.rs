@@ -186,7 +186,7 @@ fn reason(culprit: Culprit, problems: &[&MountProblem]) -> HealthReason {
             }
         }
         Culprit::LostData => HealthReason::DataUnreadable { volumes, regions },
-        Culprit::NoLeader | _ => HealthReason::CallsWaitForLeader {
+        Culprit::NoLeader => HealthReason::CallsWaitForLeader {
             volumes,
             seconds,
             regions,

@@ -25,7 +25,6 @@ pub(super) type HostTable = SortedMap<Reporter, HostRecord>;
 
 /// The master's next step for a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Decision {
     /// The stored report is current.
     Unchanged,

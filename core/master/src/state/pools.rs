@@ -29,7 +29,6 @@ use crate::entry::{Reply, Role};
 
 /// What the volumes that read from a pool need of its regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolPolicy {
     /// The number of replicas, in place of the cluster's setting.
     pub replicas: usize,

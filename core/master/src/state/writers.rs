@@ -19,7 +19,6 @@ use polyfs_schema::volume::{
 use polyfs_schema::writer::{OpenWriter, WriterEpoch, WriterRefusal};
 
 use super::{MasterState, Session, tokens};
-pub use crate::compat::retainable;
 use crate::entry::Reply;
 
 /// What a request says about its mount's epoch.

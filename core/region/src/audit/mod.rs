@@ -32,11 +32,8 @@ use super::entry::{Entry, Fragment};
 use super::inode::Inode;
 use super::intent::Intent;
 use super::{garbage, runs};
-pub use crate::compat::key_kinds::{KEYS_ONLY, KINDS};
 pub use beyond_eof::beyond_ends;
 pub use spilled::{Batch, SpilledAudit};
-
-pub use crate::compat::Census;
 
 /// The kinds of records that an [`Auditor`] needs.
 pub const AUDITED_KINDS: &[Kind] = &[

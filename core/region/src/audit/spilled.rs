@@ -42,7 +42,6 @@ struct Tally {
 }
 
 /// The result of auditing a range of inodes.
-#[non_exhaustive]
 pub struct Batch {
     /// Has all records of these inodes.
     pub auditor: Auditor,

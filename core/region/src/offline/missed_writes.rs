@@ -33,7 +33,6 @@ const WRITE_BACK_DELAY: Duration = Duration::from_secs(60);
 
 /// The freshest survivor of a data region without a quorum. It may lack committed writes.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct DataSurvivor {
     /// It is known to lag: it has a defect, or its node has missed changes that another survivor has.
     pub is_behind: bool,

@@ -44,7 +44,6 @@ pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 pub use super::open_tail::{end as tail_end, get as open_tail};
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
-pub use crate::compat::{repair, repair_labelled, repair_with};
 
 /// Records read at a time.
 const PAGE: usize = 256;

@@ -103,7 +103,6 @@ pub struct Repairs {
 
 /// Paths that the operator must see before a repair, beyond those in [`Repairs`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Warnings {
     /// The files that read a block in [`RepairContext::salvageable`].
     pub salvageable: Vec<Vec<u8>>,
@@ -113,7 +112,6 @@ pub struct Warnings {
 
 /// What a repair must know beyond the records of the regions.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RepairContext {
     /// The feature level of the recovered cluster.
     pub level: Level,

@@ -16,6 +16,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::place::{Bucket, PLACES, Place, Salt};
 use polyfs_schema::request::{DataOp, Space};
 use polyfs_schema::txn::{Step, TxnRecord};
+use polyfs_spill::Scratch;
 
 use super::*;
 use crate::mem::MemKv;
@@ -66,8 +67,9 @@ fn repaired_with_warnings(
         id: VolumeId(1),
         root: ROOT,
     };
+    let (volumes, scratch) = ([("default".into(), volume)], Scratch::in_memory());
     let (repairs, warnings) =
-        repair_with(&mut drafts, &[("default".into(), volume)], context, SALT.0).unwrap();
+        repair_spilling(&mut drafts, &volumes, context, SALT.0, &scratch).unwrap();
     let mut after = regions.to_vec();
     for (state, draft) in after.iter_mut().zip(drafts) {
         for (key, value) in draft.into_edits() {

@@ -15,7 +15,6 @@ pub(super) use self::fragments::split_fragments;
 pub(super) use self::save::preserving;
 pub(super) use self::sweep::{apply_raise, apply_sweep};
 pub(super) use self::version::{bound, earlier_values, saved_record};
-pub use crate::compat::key_kinds::is_old_of;
 
 pub use self::version::is_old;
 pub use self::view::SnapshotView;

@@ -23,7 +23,6 @@ macro_rules! messages {
     ) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         #[allow(missing_docs, reason = "a variant's text shows the meaning of its fields")]
         $visibility enum $name {
             $(

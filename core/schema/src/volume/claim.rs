@@ -14,7 +14,6 @@ pub const RETAINED_PREFIX: &str = "csi.";
 
 /// The Kubernetes claim that is bound to a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Claim {
     /// `NAMESPACE/CLAIM`. Several volumes may have the same.
     pub name: String,

@@ -18,7 +18,6 @@ const AHEAD_SECONDS_MAX: i64 = 3600;
 
 /// What an agent compares a stack file with, to tell an edit from a change by `polyfs volume set`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Declaration {
     /// When it was deployed, in milliseconds since the Unix epoch.
     pub time_ms: u64,

@@ -22,7 +22,6 @@ pub fn check_name(name: &str) -> Result<(), VolumeError> {
 
 /// A behaviour of a volume's mounts. The discriminant is its stored bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Setting {
     /// Metadata changes become durable in order, at the latest at an fsync.
     DeferredMetadata = 0,
@@ -93,7 +92,6 @@ impl VolumeSettings {
 
 /// The parts of [`VolumeSettings`] that a command chooses. The others stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingChoices {
     /// The settings to turn on or off.
     pub switches: Vec<(Setting, bool)>,

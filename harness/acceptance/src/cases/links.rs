@@ -16,7 +16,7 @@ const SENT_MAX: f64 = 1.2;
 const TARGET_PERCENT: f64 = 80.0;
 const COPY_LIMIT: Duration = Duration::from_secs(300);
 /// Makes nodes log [`VOTE`].
-const LOG: &str = "warn,openraft=error,polyfs_node::raft::network=info";
+const LOG: &str = "warn,openraft=error,polyfs_raft::network=info";
 const VOTE: &str = "requesting a vote";
 
 const fn test_case(

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use polyfs_recovery::{HeldShards, Loss, PlanError};
+use polyfs_recovery::{HeldShards, Loss, PlanError, Survivors};
 use polyfs_region::offline::InodeRecord;
 use polyfs_runtime_sim::SimDir;
 use polyfs_schema::attr::FileKind;
@@ -95,7 +95,8 @@ fn recover_dirs(bed: &Testbed, dirs: &[Arc<SimDir>]) -> Result<(Salvaged, Loss),
         inventories.push(inventory);
     }
     let resealed = resealed_layouts(&images).expect("the disk is intact");
-    let proposal = rebuild::propose(&inventories, &shards, Some(&resealed))?;
+    let mut survivors = Survivors::of(&inventories, &shards)?;
+    let proposal = rebuild::propose_spilling(&mut survivors, Some(&resealed), &|_| ())?;
     let (plan, loss) = (proposal.plan, proposal.loss);
     let mut salvaged = Salvaged {
         given_up: proposal.salvageable,
@@ -106,7 +107,8 @@ fn recover_dirs(bed: &Testbed, dirs: &[Arc<SimDir>]) -> Result<(Salvaged, Loss),
     salvage.run(&mut salvaged).expect("the sink never fails");
     drop(images);
     for dir in dirs {
-        rebuild::apply(std::slice::from_ref(dir), &plan, &config).expect("recover succeeds");
+        rebuild::apply(std::slice::from_ref(dir), &plan, &config, &|_, _| ())
+            .expect("recover succeeds");
     }
     Ok((salvaged, loss))
 }

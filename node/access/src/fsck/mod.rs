@@ -40,7 +40,6 @@ use polyfs_schema::stored::Stored as _;
 use thiserror::Error;
 
 use crate::Access;
-pub use crate::compat::probe_shards;
 use chunks::{Borrowed, Written};
 use reader::{Reader, Record};
 
@@ -72,7 +71,6 @@ pub enum FsckError {
 
 /// Why an audit with temporary files failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum AuditError {
     /// The cluster cannot be read.
     #[error(transparent)]

@@ -63,7 +63,6 @@ pub struct Progress {
 
 /// The options in which a clone differs from its source.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Overrides {
     /// Its limits.
     pub quota: Option<Quota>,

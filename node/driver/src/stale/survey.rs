@@ -21,7 +21,6 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Why a stale mount cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum StaleError {
     /// No node responded to the survey.
     #[error(

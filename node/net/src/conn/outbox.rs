@@ -199,9 +199,7 @@ impl Outbox {
                 body: Call::Raft { body, .. },
                 ..
             } if body.is_bulk() => Some(Channel::Snapshots),
-            Message::Call { .. } | Message::Batch(_) if payload >= BULK_BYTES_MIN => {
-                Some(Channel::Calls)
-            }
+            Message::Call { .. } if payload >= BULK_BYTES_MIN => Some(Channel::Calls),
             Message::Reply { .. } if payload >= BULK_BYTES_MIN => Some(Channel::Replies),
             _ => None,
         }

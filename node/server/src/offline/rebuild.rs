@@ -37,7 +37,6 @@ use super::OfflineError;
 use super::image::{Image, last_applied, records, set_aside};
 use super::shards::visit_shards;
 use crate::bootstrap;
-pub use crate::compat::{apply, plan, plan_with_shards, propose};
 use crate::peers::PEERS;
 
 /// The node record that holds the cluster ID of the last plan whose step 2 is durable.
@@ -133,7 +132,7 @@ pub fn interrupted<D: Dir>(dirs: &[Arc<D>]) -> Result<Option<Plan>, OfflineError
 ///
 /// # Errors
 /// When a disk fails; the call can be repeated.
-pub fn apply_with_progress<D: Dir>(
+pub fn apply<D: Dir>(
     dirs: &[Arc<D>],
     plan: &Plan,
     config: &StoreConfig,

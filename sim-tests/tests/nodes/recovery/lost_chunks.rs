@@ -30,9 +30,9 @@ async fn lose_data_regions(mut cluster: Cluster) -> Cluster {
     inventory
         .replicas
         .retain(|(it, _)| it.region.as_ref().is_none_or(|it| it.space == Space::Meta));
-    let (plan, loss) = rebuild::plan(&[inventory]).expect("regions are lost");
+    let (plan, loss) = plan_of(&[inventory]).expect("regions are lost");
     assert_eq!(loss.repairs.incomplete, [b"/f"]);
-    rebuild::apply(&dirs, &plan, &store_config()).expect("it is applied");
+    apply(&dirs, &plan).expect("it is applied");
     drop(dirs);
     restart(&mut cluster, &[1]).await;
     cluster
@@ -177,10 +177,10 @@ fn an_append_that_the_data_survivor_missed_fails_and_the_rest_stays_readable() {
         inventories[0]
             .replicas
             .retain(|(it, _)| it.region.as_ref().is_none_or(|it| it.space == Space::Meta));
-        let proposal = rebuild::propose(&inventories, &HeldShards::new(), None).unwrap();
+        let proposal = propose(&inventories, &HeldShards::new(), None).unwrap();
         assert_eq!(proposal.loss.repairs.incomplete, [b"/f"]);
         assert!(proposal.outdated.contains(&b"/f".to_vec()));
-        rebuild::apply(&survivors, &proposal.plan, &store_config()).unwrap();
+        apply(&survivors, &proposal.plan).unwrap();
         drop(survivors);
         restart(&mut cluster, &[1, 3]).await;
 
@@ -229,9 +229,9 @@ fn a_punched_preallocated_chunk_survives_a_recovery() {
         let inventory = Image::open(&*survivor[0], &store_config())
             .unwrap()
             .inventory();
-        let (plan, loss) = rebuild::plan(&[inventory.unwrap()]).unwrap();
+        let (plan, loss) = plan_of(&[inventory.unwrap()]).unwrap();
         assert!(loss.repairs.incomplete.is_empty());
-        rebuild::apply(&survivor, &plan, &store_config()).unwrap();
+        apply(&survivor, &plan).unwrap();
         drop(survivor);
         restart(&mut cluster, &[1]).await;
         let file = File::open(&cluster).await;

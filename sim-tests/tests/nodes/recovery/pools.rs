@@ -21,8 +21,8 @@ fn pool(replica: &ReplicaSummary) -> Option<VolumeId> {
 /// Recovers a stopped node from a part of what it holds, and returns the loss and the number of fsck's findings.
 async fn recover_from(cluster: &mut Cluster, part: Inventory) -> (Loss, usize) {
     let node = part.node.0;
-    let (plan, loss) = rebuild::plan(&[part]).expect("a group is lost");
-    rebuild::apply(&dirs(cluster, &[node]), &plan, &store_config()).expect("it is applied");
+    let (plan, loss) = plan_of(&[part]).expect("a group is lost");
+    apply(&dirs(cluster, &[node]), &plan).expect("it is applied");
     restart(cluster, &[node]).await;
     pause(10).await;
     assert_eq!(

@@ -145,8 +145,10 @@ fn fsck_reports_a_holder_for_as_long_as_it_is_down() {
         let expected = [Finding::HolderUnreachable { node, shards }];
         let checked = fsck::run(access(&cluster), &|_| {}).await;
         assert_eq!(checked.expect("it serves").findings, expected);
-        let probed = fsck::probe_shards(access(&cluster)).await;
-        assert_eq!(probed.expect("it serves").findings, expected);
+        let probed = fsck::probe_available_shards(access(&cluster)).await;
+        let (report, skipped) = probed.expect("it serves");
+        assert!(skipped.is_empty());
+        assert_eq!(report.findings, expected);
         cluster.start(4).await;
         cluster.until_ok(5).await;
         assert_eq!(findings(&cluster).await, [""; 0]);
@@ -209,7 +211,7 @@ fn a_lost_block_names_its_borrower_and_fails_writes_at_once() {
         kill_all(&mut cluster).await;
         let survivors = dirs(&cluster, &[4, 5]);
         let (plan, _) = plan(&survivors).expect("a quorum is lost");
-        super::rebuild::apply(&survivors, &plan, &super::store_config()).unwrap();
+        super::apply(&survivors, &plan).unwrap();
         drop(survivors);
         // The cluster's health stays `unavailable` because of the block.
         for node in [4, 5] {
@@ -245,7 +247,7 @@ fn a_file_that_was_truncated_to_a_surviving_shard_is_readable_and_named_but_cann
         let survivors = dirs(&cluster, &[holder, 5]);
         let (plan, loss) = plan(&survivors).expect("a quorum is lost");
         assert_eq!(loss.repairs.incomplete, [b"/f"]);
-        super::rebuild::apply(&survivors, &plan, &super::store_config()).unwrap();
+        super::apply(&survivors, &plan).unwrap();
         drop(survivors);
         for node in [holder, 5] {
             cluster.start(node).await;
@@ -303,14 +305,14 @@ fn a_block_that_was_resealed_narrower_survives_with_a_stale_replica() {
             });
             survivors.push(inventory);
         }
-        let blind = super::rebuild::propose(&survivors, &shards, None).unwrap();
+        let blind = super::propose(&survivors, &shards, None).unwrap();
         assert_eq!(blind.salvageable, [b"/f"]);
         let resealed = super::resealed_layouts(&images).unwrap();
-        let found = super::rebuild::propose(&survivors, &shards, Some(&resealed)).unwrap();
+        let found = super::propose(&survivors, &shards, Some(&resealed)).unwrap();
         assert!(found.loss.repairs.incomplete.is_empty() && found.salvageable.is_empty());
         drop(images);
         let all = dirs(&cluster, &[1, 2, 5]);
-        super::rebuild::apply(&all, &found.plan, &super::store_config()).unwrap();
+        super::apply(&all, &found.plan).unwrap();
         drop(all);
         super::restart(&mut cluster, &[1, 2, 5]).await;
         pause(30).await;

@@ -8,7 +8,7 @@ use polyfs_schema::finding::Finding;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
-use polyfs_server::offline::{Image, rebuild};
+use polyfs_server::offline::Image;
 
 use super::{dirs, kill_all, pause, restart, set};
 use crate::nodes::fsck::lines;
@@ -71,8 +71,8 @@ fn a_directory_that_has_lost_entries_fails_and_fsck_names_it() {
         let mut inventory = image.inventory().expect("it is sound");
         drop(image);
         inventory.replicas.retain(|(it, _)| it.group != lost);
-        let (plan, _) = rebuild::plan(&[inventory]).expect("a region is lost");
-        rebuild::apply(&dirs, &plan, &store_config()).expect("it is applied");
+        let (plan, _) = super::plan_of(&[inventory]).expect("a region is lost");
+        super::apply(&dirs, &plan).expect("it is applied");
         drop(dirs);
         restart(&mut cluster, &[1]).await;
 

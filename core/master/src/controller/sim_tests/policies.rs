@@ -18,7 +18,7 @@ use super::world::{Group, World};
 use super::{join, stable};
 use crate::entry::Reply;
 use crate::state::encryption::holds_metadata;
-use crate::status::{ClusterStatus, may_hold_last_replica};
+use crate::status::{ClusterStatus, may_be_last_holder};
 
 fn policy(replicas: Replicas, disks: Option<&str>) -> Policy {
     Policy::new(replicas, disks.map(String::from), false)
@@ -390,7 +390,8 @@ fn a_lost_volume_is_named_until_it_is_removed() {
         world.now().mono,
     );
     for other in world.state.nodes.keys() {
-        assert_eq!(may_hold_last_replica(&status, *other), *other == node);
+        let is_last = may_be_last_holder(&status, &status.reasons(), *other);
+        assert_eq!(is_last, *other == node);
     }
     assert!(
         world

@@ -267,7 +267,8 @@ fn a_replica_that_missed_a_split_keeps_its_snapshots_listable() {
     let mut drafts = Vec::from(parts.map(|it| Draft::new(it, &source)));
     let no_chunks = Extract::default();
     drafts.push(Draft::new(data, &no_chunks));
-    repair_with(&mut drafts, &[], &after_snapshot(), SALT.0).unwrap();
+    let scratch = Scratch::in_memory();
+    repair_spilling(&mut drafts, &[], &after_snapshot(), SALT.0, &scratch).unwrap();
     let entries = drafts[..2].iter().map(|draft| {
         let view = SnapshotView::new(&draft.state, ORIGIN.snapshot);
         let fragment = entry::fragment(&view, draft.region.places, ROOT).unwrap();
