@@ -30,6 +30,11 @@ impl Context {
         Ok(path)
     }
 
+    /// The path of a file in `scripts/`.
+    pub(crate) fn script(&self, file: &str) -> PathBuf {
+        self.root.join("harness/acceptance/scripts").join(file)
+    }
+
     /// Runs a bash script that must succeed, and returns its output.
     pub(crate) fn bash<S: AsRef<std::ffi::OsStr>>(
         &self,

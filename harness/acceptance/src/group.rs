@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use polyfs_tooling::released;
 use polyfs_tooling::workspace::Workspace;
 
-use crate::cases::{DEFAULT, DEFERRED, LONG, closed, find, systemd, upgrade};
+use crate::cases::{DEFAULT, DEFERRED, LONG, find, scripted, systemd, upgrade};
 use crate::runner::{self, Options};
 
 /// The tests of one part.
@@ -42,7 +42,7 @@ pub fn upgrades() -> Vec<(&'static str, &'static str)> {
     let basic = released::all().map(|it| (it, upgrade::ROLLING.id));
     // The first release has no volumes.
     let volumes = released::all().skip(1).map(|it| (it, upgrade::VOLUMES.id));
-    let open = (released::LAST_OPEN, closed::UPGRADE.id);
+    let open = (released::LAST_OPEN, scripted::CLOSED_UPGRADE.id);
     basic.chain(volumes).chain([open]).collect()
 }
 

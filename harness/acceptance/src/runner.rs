@@ -14,7 +14,7 @@ use polyfs_tooling::workspace::Workspace;
 use polyfs_tooling::{docker28, install, jepsen, kubernetes, released};
 use serde::Serialize;
 
-use crate::cases::{console, database_volumes, find, suites, systemd};
+use crate::cases::{console, find, scripted, suites, systemd};
 use crate::context::{Context, Measurement};
 use crate::schedule;
 use crate::test_case::{Requires, TestCase};
@@ -263,7 +263,7 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     }
     if test.id.starts_with("takeover-")
         || test.id == "swarm-defaults"
-        || test.id == database_volumes::ALL_OUTAGES.id
+        || test.id == scripted::DATABASE_FAULTS.id
     {
         install::databases()?;
     }

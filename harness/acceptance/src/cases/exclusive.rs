@@ -5,11 +5,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::cluster::Cluster;
-use super::hosts::{count_checks, script_output};
 use super::{Context, Measurement, Requires, TestCase};
 
 const LIMIT: Duration = Duration::from_secs(400);
-const TAKEOVER_LIMIT: Duration = Duration::from_secs(900);
 
 pub(super) const EXCLUSIVE: TestCase = TestCase {
     id: "exclusive",
@@ -19,33 +17,6 @@ pub(super) const EXCLUSIVE: TestCase = TestCase {
     limit: Duration::from_secs(500),
     run,
 };
-
-pub(super) const MARIADB: TestCase = TestCase {
-    id: "takeover-mariadb",
-    title: "MariaDB on an exclusive volume loses no commit when its host is frozen, partitioned or killed",
-    requires: Requires::Mount,
-    packages: &["fuse3", "iproute2", "python3"],
-    limit: TAKEOVER_LIMIT,
-    run: |context| takeover(context, "mariadb"),
-};
-
-pub(super) const VALKEY: TestCase = TestCase {
-    id: "takeover-valkey",
-    title: "Valkey on an exclusive volume loses no commit when its host is frozen, partitioned or killed",
-    run: |context| takeover(context, "valkey"),
-    ..MARIADB
-};
-
-pub(super) const ETCD: TestCase = TestCase {
-    id: "takeover-etcd",
-    title: "etcd on an exclusive volume loses no commit when its host is frozen, partitioned or killed",
-    run: |context| takeover(context, "etcd"),
-    ..MARIADB
-};
-
-fn takeover(context: &Context, engine: &str) -> Result<Measurement> {
-    script_output(context, "takeover.py", engine, TAKEOVER_LIMIT).map(|it| count_checks(&it))
-}
 
 fn run(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;

@@ -1,26 +1,19 @@
-//! The acceptance tests, one module per topic. A test runs only if it is listed in [`DEFAULT`] or [`LONG`].
+//! The acceptance tests, one module per topic, and one table for those that only start a script.
+//!
+//! A test runs only if it is listed in [`DEFAULT`] or [`LONG`].
 
-mod backups;
 mod bad_input;
 mod bad_usage;
-mod boot;
 mod briefcase;
 mod build;
-pub(crate) mod closed;
 pub(crate) mod console;
 mod controller;
 mod copy;
 mod damage;
-pub(crate) mod database_volumes;
 mod databases;
 mod deferred;
-mod disk_cache;
-mod docker;
-mod docker_volumes;
-mod doctor;
 mod durability;
 mod elastic;
-mod encryption;
 mod entries;
 mod erasure;
 mod exclusive;
@@ -30,13 +23,10 @@ pub(crate) mod fixture;
 pub(crate) mod format;
 mod formation;
 mod gray;
-mod helm;
-mod hosts;
 mod idle;
 mod jepsen;
 mod keeper;
 mod kernel;
-mod kubernetes;
 mod links;
 mod live;
 mod load;
@@ -45,22 +35,19 @@ mod maintenance_memory;
 mod many_nodes;
 mod memory;
 mod metrics;
-mod mirrors;
-mod notifications;
-mod operate;
 mod outage;
 mod packages;
-mod policies;
 mod posix;
 mod powercut;
 mod real_data;
 mod recovery;
 mod rollback;
 mod scale;
+mod script;
+pub(crate) mod scripted;
 mod scrub;
 mod security;
 mod shaper;
-mod shares;
 mod sharing;
 mod snapshots;
 mod space;
@@ -73,7 +60,6 @@ mod tree;
 mod up;
 pub(crate) mod upgrade;
 mod volumes;
-mod vpn;
 mod watch;
 
 use polyfs_processes::inspect::is_mounted;
@@ -102,8 +88,8 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &formation::GROW,
     &formation::MEMBERS,
     &console::CONSOLE,
-    &closed::UP,
-    &closed::LOOPBACK,
+    &scripted::CLOSED_UP,
+    &scripted::CLOSED_LOOPBACK,
     &security::SECRET,
     &security::TOKENS,
     &security::CAPTURE,
@@ -118,15 +104,15 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &sharing::CONTENDED,
     &volumes::VOLUMES,
     &transfer::IMPORT_EXPORT,
-    &backups::DISASTER,
-    &backups::TREE,
-    &policies::COMMANDS,
-    &policies::COPY_COMMANDS,
+    &scripted::BACKUP_DISASTER,
+    &scripted::BACKUP_TREE,
+    &scripted::POLICY_COMMANDS,
+    &scripted::COPY_COMMANDS,
     &exclusive::EXCLUSIVE,
-    &database_volumes::OPTIONS,
-    &database_volumes::SIGNALS,
-    &database_volumes::SHUTDOWN,
-    &database_volumes::SHORT_OUTAGE,
+    &scripted::DATABASE_OPTIONS,
+    &scripted::DATABASE_SIGNALS,
+    &scripted::DATABASE_SHUTDOWN,
+    &scripted::DATABASE_OUTAGE,
     &snapshots::COMMANDS,
     &snapshots::DIRECTORY,
     &snapshots::SCHEDULE,
@@ -138,18 +124,18 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &deferred::MODES,
     &copy::COPY,
     &watch::WATCH,
-    &notifications::EVENTS,
-    &notifications::IDLE,
-    &notifications::FAILOVER,
-    &notifications::FAULTS,
-    &encryption::IMAGE,
-    &encryption::KEYS,
-    &encryption::VOLUME,
-    &encryption::GOCRYPTFS,
+    &scripted::NOTIFY_EVENTS,
+    &scripted::NOTIFY_IDLE,
+    &scripted::NOTIFY_FAILOVER,
+    &scripted::NOTIFY_FAULTS,
+    &scripted::ENCRYPTION_IMAGE,
+    &scripted::ENCRYPTION_KEYS,
+    &scripted::ENCRYPTION_VOLUME,
+    &scripted::ENCRYPTION_GOCRYPTFS,
     &trace::TRACE,
-    &shares::SMB,
-    &shares::NFS,
-    &helm::VALUES,
+    &scripted::SHARE_SMB,
+    &scripted::SHARE_NFS,
+    &scripted::KUBERNETES_VALUES,
     &briefcase::COMMUTE,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
@@ -158,7 +144,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &kernel::COHERENCE,
     &kernel::MOUNT_CRASH,
     &kernel::HOST_SYNC,
-    &disk_cache::SMALL,
+    &scripted::DISK_CACHE_FAULTS,
     &keeper::CRASH,
     &keeper::CLOSED_FILES,
     &keeper::UPGRADE,
@@ -167,22 +153,22 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &faults::MAJORITY,
     &outage::QUORUM,
     &outage::PAUSED,
-    &outage::DEFAULTS,
+    &scripted::OUTAGE_DEFAULTS,
     &outage::REPLACED,
     &gray::ELECTION,
     &gray::DATA_DISK,
     &gray::LOSSY,
     &gray::CUT_LINK,
-    &mirrors::DIRECTORY,
-    &mirrors::SFTP,
-    &mirrors::S3,
-    &mirrors::FTP,
-    &mirrors::PURE_FTPD,
-    &mirrors::RCLONE,
-    &mirrors::CEPH,
-    &mirrors::LOCK,
-    &mirrors::GUARDS,
-    &mirrors::FILESYSTEMS,
+    &scripted::MIRROR_DIRECTORY,
+    &scripted::MIRROR_SFTP,
+    &scripted::MIRROR_S3,
+    &scripted::MIRROR_FTP,
+    &scripted::MIRROR_PURE_FTPD,
+    &scripted::MIRROR_RCLONE,
+    &scripted::MIRROR_CEPH,
+    &scripted::MIRROR_LOCK,
+    &scripted::MIRROR_GUARDS,
+    &scripted::MIRROR_FILESYSTEMS,
     &live::POSTGRES,
     &bad_input::NETWORK,
     &bad_input::FOREIGN_NODE,
@@ -194,30 +180,30 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
-    &docker::SINGLE,
-    &docker::PROPAGATION,
-    &docker_volumes::OPTIONS,
-    &docker_volumes::FILL,
-    &kubernetes::SINGLE,
-    &hosts::VALUES,
-    &hosts::NAMES,
-    &hosts::ADMIN,
-    &hosts::BTRFS,
-    &hosts::FALLOCATE,
-    &hosts::MOUNTPOINT,
-    &hosts::UNIT,
-    &boot::FSTAB,
-    &boot::DISKS,
-    &hosts::MAINTENANCE,
-    &hosts::DISKS,
-    &hosts::DATABASE,
-    &hosts::PROCESS_GROUP,
-    &doctor::HOST,
-    &doctor::CLUSTER,
-    &doctor::PROGRESS,
-    &operate::NAMES,
-    &operate::BASICS,
-    &operate::OPTIONS,
+    &scripted::DOCKER_SINGLE,
+    &scripted::DOCKER_PROPAGATION,
+    &scripted::DOCKER_OPTIONS,
+    &scripted::DOCKER_FILL,
+    &scripted::KUBERNETES_SINGLE,
+    &scripted::HOST_VALUES,
+    &scripted::HOST_NAMES,
+    &scripted::HOST_ADMIN,
+    &scripted::HOST_BTRFS,
+    &scripted::HOST_FALLOCATE,
+    &scripted::HOST_MOUNTPOINT,
+    &scripted::HOST_UNIT,
+    &scripted::BOOT_FSTAB,
+    &scripted::BOOT_DISKS,
+    &scripted::HOST_MAINTENANCE,
+    &scripted::HOST_DISKS,
+    &scripted::HOST_DATABASE_DIR,
+    &scripted::HOST_AUTOMOUNT,
+    &scripted::DOCTOR_HOST,
+    &scripted::DOCTOR_CLUSTER,
+    &scripted::PROGRESS,
+    &scripted::STATUS_HOSTS,
+    &scripted::SWARM_ADVICE,
+    &scripted::SWARM_OPTIONS,
     &damage::SINGLE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,
@@ -250,10 +236,10 @@ pub(crate) const LONG: &[&TestCase] = &[
     &powercut::KILL,
     &live::SQLITE,
     &keeper::POSTGRES,
-    &hosts::ROLLING,
-    &hosts::COLD,
+    &scripted::ROLLING_POSTGRES,
+    &scripted::HOST_COLD_DATABASE,
     &keeper::IDLE,
-    &disk_cache::LARGE,
+    &scripted::DISK_CACHE_1G,
     &damage::THREE,
     &space::FULL,
     &snapshots::FULL,
@@ -264,57 +250,57 @@ pub(crate) const LONG: &[&TestCase] = &[
     &erasure::SPACE,
     &erasure::BENCHMARK,
     &security::COST,
-    &closed::DOCKER,
-    &closed::PACKAGES,
-    &closed::MANIFEST,
-    &closed::CHART,
+    &scripted::CLOSED_DOCKER,
+    &scripted::CLOSED_PACKAGES,
+    &scripted::KUBERNETES_CLOSED_MANIFEST,
+    &scripted::KUBERNETES_CLOSED_CHART,
     &suites::FSX,
     &suites::APPS,
     &sharing::LIMITS,
     &sharing::TREE,
     &powercut::MOVE,
-    &exclusive::MARIADB,
-    &exclusive::VALKEY,
-    &exclusive::ETCD,
-    &database_volumes::ALL_OUTAGES,
-    &database_volumes::DOCKER,
-    &docker::FAULTS,
-    &docker::LATE,
-    &docker::DISKS,
-    &docker::SWARM,
-    &docker::MANAGERS,
-    &boot::UNITS,
+    &scripted::TAKEOVER_MARIADB,
+    &scripted::TAKEOVER_VALKEY,
+    &scripted::TAKEOVER_ETCD,
+    &scripted::DATABASE_FAULTS,
+    &scripted::DOCKER_DATABASE,
+    &scripted::DOCKER_FAULTS,
+    &scripted::DOCKER_LATE,
+    &scripted::DOCKER_DISKS,
+    &scripted::SWARM,
+    &scripted::SWARM_MANAGERS,
+    &scripted::BOOT_UNITS,
     &systemd::HOSTS,
-    &docker_volumes::EXCLUSIVE,
-    &docker_volumes::FILL_FAULTS,
-    &docker_volumes::FAILOVER,
-    &docker_volumes::DEFAULTS,
-    &docker_volumes::MIRRORS,
-    &operate::HOSTS,
-    &operate::ROTATION,
-    &operate::RECOVERY,
-    &kubernetes::CLAIMS,
-    &kubernetes::FAULTS,
-    &kubernetes::SHARING,
-    &kubernetes::POSTGRES,
-    &kubernetes::EXTERNAL,
-    &kubernetes::RECOVERY,
-    &kubernetes::BACKUP,
-    &kubernetes::SOURCES,
-    &kubernetes::RESTORE,
-    &kubernetes::DRAIN,
-    &kubernetes::MANAGED,
-    &kubernetes::HOSTS,
-    &kubernetes::MANUAL,
-    &helm::CHART,
-    &helm::APPLY,
-    &helm::ADOPT,
-    &helm::KUSTOMIZE,
+    &scripted::DOCKER_EXCLUSIVE,
+    &scripted::DOCKER_INTERRUPTED_FILL,
+    &scripted::SWARM_FAILOVER,
+    &scripted::SWARM_DEFAULTS,
+    &scripted::SWARM_MIRRORS,
+    &scripted::SWARM_HOSTS,
+    &scripted::SWARM_ROTATION,
+    &scripted::SWARM_RECOVERY,
+    &scripted::KUBERNETES_CLAIMS,
+    &scripted::KUBERNETES_FAULTS,
+    &scripted::KUBERNETES_SHARING,
+    &scripted::KUBERNETES_POSTGRES,
+    &scripted::KUBERNETES_EXTERNAL,
+    &scripted::KUBERNETES_RECOVERY,
+    &scripted::KUBERNETES_BACKUP,
+    &scripted::KUBERNETES_SOURCES,
+    &scripted::KUBERNETES_RESTORE,
+    &scripted::KUBERNETES_DRAIN,
+    &scripted::KUBERNETES_MANAGED,
+    &scripted::KUBERNETES_HOSTS,
+    &scripted::KUBERNETES_MANUAL,
+    &scripted::KUBERNETES_HELM,
+    &scripted::KUBERNETES_UPGRADE_MANIFEST,
+    &scripted::KUBERNETES_UPGRADE_HELM,
+    &scripted::KUBERNETES_KUSTOMIZE,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,
     &kernel::HOST_SYNC_LIMITS,
-    &outage::BOUNDS,
+    &scripted::OUTAGE_BOUNDS,
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
@@ -322,28 +308,28 @@ pub(crate) const LONG: &[&TestCase] = &[
     &real_data::REPLACE_AND_RESTORE,
     &maintenance_memory::PEAKS,
     &memory::BUDGET,
-    &mirrors::LARGE,
-    &mirrors::S3_CLEANUP,
-    &mirrors::BENCHMARK,
-    &encryption::CONVERSION,
-    &notifications::PROGRAMS,
-    &policies::OBSTACLES,
-    &policies::COPY_ONLY,
-    &policies::CHURN,
-    &policies::COPY_KILLS,
-    &policies::COPY_OUTAGE,
-    &backups::FAULTS,
-    &backups::RECOVERY,
-    &backups::OBSTACLES,
-    &backups::SCHEDULE,
-    &backups::POSTGRES,
-    &backups::BENCHMARK,
+    &scripted::MIRROR_LARGE,
+    &scripted::MIRROR_CLEANUP,
+    &scripted::MIRROR_BENCH,
+    &scripted::ENCRYPTION_CONVERSION,
+    &scripted::NOTIFY_PROGRAMS,
+    &scripted::POLICY_OBSTACLES,
+    &scripted::POLICY_COPY_ONLY,
+    &scripted::POLICY_CHURN,
+    &scripted::COPY_KILLS,
+    &scripted::COPY_OUTAGE,
+    &scripted::BACKUP_FAULTS,
+    &scripted::BACKUP_RECOVERY,
+    &scripted::BACKUP_OBSTACLES,
+    &scripted::BACKUP_SCHEDULE,
+    &scripted::BACKUP_POSTGRES,
+    &scripted::BACKUP_BENCH,
     &links::SLOW_NEAR,
     &links::SLOW_FAR,
     &links::FAST_NEAR,
     &links::FAST_FAR,
-    &vpn::THREE,
-    &vpn::FIVE,
+    &scripted::VPN_3,
+    &scripted::VPN_5,
     &recovery::TWO_SURVIVORS,
     &rollback::FORK,
 ];
@@ -381,7 +367,7 @@ pub(crate) fn find(id: &str) -> Option<&'static TestCase> {
     let unlisted = [
         &upgrade::ROLLING,
         &upgrade::VOLUMES,
-        &closed::UPGRADE,
+        &scripted::CLOSED_UPGRADE,
         &fixture::GENERATE,
     ];
     let mut all = DEFAULT.iter().chain(LONG).copied().chain(unlisted);

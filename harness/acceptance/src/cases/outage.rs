@@ -11,7 +11,6 @@ use nix::sys::signal::Signal;
 use polyfs_processes::{self as process, Echo};
 
 use super::cluster::{Cluster, HEAL_LIMIT};
-use super::mirrors::script;
 use super::mount::{Mount, STOP_LIMIT};
 use super::{Context, Measurement, Requires, TestCase};
 
@@ -41,21 +40,6 @@ pub(super) const PAUSED: TestCase = TestCase {
     title: "a mount paused beyond its session saves its writes, except over another writer's",
     run: paused_mount,
     ..QUORUM
-};
-
-pub(super) const DEFAULTS: TestCase = TestCase {
-    id: "outage-defaults",
-    title: "without options, calls wait through an outage; df responds, processes exit, and nested mounts stay",
-    packages: &["fuse3", "iproute2", "python3"],
-    run: |context| script(context, "outage_defaults.py", &["waits"]),
-    ..QUORUM
-};
-
-pub(super) const BOUNDS: TestCase = TestCase {
-    id: "outage-bounds",
-    title: "commands, and killed processes that a mount cannot see, stop waiting in an outage",
-    run: |context| script(context, "outage_defaults.py", &["bounds"]),
-    ..DEFAULTS
 };
 
 pub(super) const REPLACED: TestCase = TestCase {
