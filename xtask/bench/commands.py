@@ -1,69 +1,25 @@
-"""Runs commands and waits for conditions, with time limits."""
+"""Runs commands and waits for conditions, so that a problem becomes a short `Failure`."""
 
-import contextlib
-import os
-import signal
-import subprocess
 import sys
-import time
-from collections.abc import Callable
-from pathlib import Path
 
-Word = str | int | Path
+from testkit.checks import Failure, Poller, Timeout
+from testkit.commands import Word, capture
 
+__all__ = ["Failure", "Timeout", "Word", "progress", "run", "wait_until"]
 
-class Failure(Exception):
-    """A step could not be carried out."""
-
-
-class Timeout(Failure):
-    """A step exceeded its time limit."""
+wait_until = Poller(120, 0.5, ignores=(Failure, OSError))
 
 
 def run(*command: Word, timeout: float = 300, cwd: Word = "/", accept: tuple[int, ...] = (0,)) -> str:
     """Returns a command's output. A timeout or an interruption kills its whole process group."""
-    words = [str(word) for word in command]
     try:
-        child = subprocess.Popen(
-            words,
-            cwd=str(cwd),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            start_new_session=True,
-            text=True,
-            errors="replace",
-        )
+        done = capture(*command, limit=timeout, cwd=str(cwd), start_new_session=True, errors="replace")
     except OSError as error:
-        raise Failure(f"cannot run {words[0]}: {error.strerror}") from error
-    try:
-        output, errors = child.communicate(timeout=timeout)
-    except subprocess.TimeoutExpired:
-        raise Timeout(f"{words[0]} did not finish within {timeout:.0f} s") from None
-    finally:
-        if child.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(child.pid, signal.SIGKILL)
-            # A process may be stuck in a call on a mount.
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                child.wait(5)
-    if child.returncode not in accept:
-        last_lines = (errors.strip() or output.strip()).splitlines()[-3:]
-        raise Failure(f"{words[0]} exited with {child.returncode}: {' | '.join(last_lines)[:400]}")
-    return output
-
-
-def wait_until(what: str, condition: Callable[[], object], seconds: float = 120, pause: float = 0.5) -> None:
-    """Polls until `condition` is true. A failure counts as false."""
-    deadline, cause = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (Failure, OSError) as error:
-            cause = f": {error}"
-        time.sleep(pause)
-    raise Timeout(f"waited {seconds:.0f} s for {what}{cause}")
+        raise Failure(f"cannot run {command[0]}: {error.strerror}") from error
+    if done.returncode not in accept:
+        last_lines = (done.stderr.strip() or done.stdout.strip()).splitlines()[-3:]
+        raise Failure(f"{command[0]} exited with {done.returncode}: {' | '.join(last_lines)[:400]}")
+    return done.stdout
 
 
 def progress(text: str) -> None:

@@ -9,6 +9,8 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
+import testkit
+
 from . import packages
 from .commands import progress, run
 
@@ -50,7 +52,7 @@ def supervise(disk: Path) -> int:
         "POLYFS_WAYPOINT_STATE": "/dev/null",
         "POLYFS_CACHE": str(packages.CACHE),
         "PATH": f"{os.environ['PATH']}:/usr/sbin:{packages.CACHE}/bin",
-        "PYTHONPATH": str(Path(__file__).parent.parent),
+        "PYTHONPATH": f"{Path(__file__).parents[1]}:{Path(testkit.__file__).parents[1]}",
         "PYTHONDONTWRITEBYTECODE": "1",
     }
     unshare = ["unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc"]

@@ -5,13 +5,13 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from testkit.processes import children
+
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
     found = list(pids)
     for pid in found:
-        for children in Path(f"/proc/{pid}/task").glob("*/children"):
-            with contextlib.suppress(OSError):
-                found += map(int, children.read_text().split())
+        found += children(pid)
     return found
 
 

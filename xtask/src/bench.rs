@@ -180,11 +180,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn harness(workspace: &Workspace, tool: Tool, options: &[OsString]) -> Result<()> {
+    let packages = ["xtask", "harness/acceptance/scripts"].map(|it| workspace.root.join(it));
     let mut command = process::command("python3");
     command
         .args(["-B", "-m", "bench", tool.name()])
         .args(options)
-        .env("PYTHONPATH", workspace.root.join("xtask"));
+        .env("PYTHONPATH", std::env::join_paths(packages)?);
     let finished = process::run(&mut command, LIMIT, Echo::Show)?;
     ensure!(
         finished.success(),

@@ -7,6 +7,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from testkit.commands import kill
+
 from ..commands import Failure, Word, run, wait_until
 from ..filesystems.polyfs import PolyFs
 from ..usage import cpu_seconds, megabytes
@@ -66,11 +68,10 @@ class Cluster(PolyFs):
         return int(regions["meta"] + regions["data"])
 
     def await_health(self) -> None:
-        wait_until("the cluster to be healthy", self.is_healthy, PATIENCE_SECONDS, pause=2)
+        wait_until("the cluster to be healthy", self.is_healthy, limit=PATIENCE_SECONDS, pause=2)
 
     def kill(self, node: str) -> None:
-        self.servers[node].kill()
-        self.servers[node].wait()
+        kill(self.servers[node])
 
     def running(self) -> list[int]:
         return [self.servers[node].pid for node in self.hosts if self.servers[node].poll() is None]

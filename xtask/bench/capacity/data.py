@@ -28,7 +28,7 @@ def restart(cluster: Cluster) -> float:
     wait_until("the node to be down", lambda: not cluster.is_up(NODE))
     began = time.monotonic()
     cluster.start_node(NODE)
-    wait_until("the node to be up", lambda: cluster.is_up(NODE), PATIENCE_SECONDS, pause=0.1)
+    wait_until("the node to be up", lambda: cluster.is_up(NODE), limit=PATIENCE_SECONDS, pause=0.1)
     seconds = time.monotonic() - began
     time.sleep(WATCH_SECONDS)
     return seconds

@@ -31,7 +31,7 @@ def grow(cluster: Cluster, wanted: int) -> None:
             os.fsync(file.fileno())
     cluster.set("moves_per_node", 64)
     cluster.set("region_size", "5KiB")
-    wait_until(f"{wanted} regions", lambda: cluster.regions() >= wanted, PATIENCE_SECONDS, pause=1)
+    wait_until(f"{wanted} regions", lambda: cluster.regions() >= wanted, limit=PATIENCE_SECONDS, pause=1)
     cluster.set("region_size", "1GiB")
     cluster.set("moves_per_node", 4)
 

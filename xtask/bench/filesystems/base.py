@@ -8,6 +8,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from testkit.commands import Process, spawn
+
 from ..commands import Failure, Word, progress, run, wait_until
 from ..usage import megabytes, with_descendants
 
@@ -46,8 +48,8 @@ class Filesystem:
         self.data, self.runtime, self.logs = (home / part / name for part in ("data", "run", "log"))
         for directory in (self.point, self.data, self.runtime, self.logs):
             directory.mkdir(parents=True, exist_ok=True)
-        self.servers: dict[str, subprocess.Popen[bytes]] = {}
-        self.clients: dict[Path, subprocess.Popen[bytes]] = {}
+        self.servers: dict[str, Process] = {}
+        self.clients: dict[Path, Process] = {}
         # The address of each server.
         self.hosts: dict[str, str] = {}
         # Command prefixes that enter namespaces, by server. The key "mount" applies to new clients.
@@ -74,13 +76,11 @@ class Filesystem:
         self.mount(self.point)
         self.configure()
 
-    def spawn(self, log: str, *command: Word) -> subprocess.Popen[bytes]:
-        with (self.logs / f"{log}.out").open("ab") as output:
-            words = [str(word) for word in command]
-            try:
-                return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
-            except OSError as error:
-                raise Failure(f"cannot run {words[0]}: {error.strerror}") from error
+    def spawn(self, log: str, *command: Word) -> Process:
+        try:
+            return spawn(*command, log=self.logs / f"{log}.out", stdin=subprocess.DEVNULL, start_new_session=True)
+        except OSError as error:
+            raise Failure(f"cannot run {command[0]}: {error.strerror}") from error
 
     def serve(self, name: str, *command: Word) -> None:
         if name not in self.servers or self.servers[name].poll() is not None:
@@ -98,7 +98,7 @@ class Filesystem:
     def unmount(self, point: Path) -> None:
         if client := self.clients.get(point):
             self.note_memory()
-            wait_until(f"the unmount of {point}", lambda: not is_mounted(point) or run("umount", point) == "", 30)
+            wait_until(f"the unmount of {point}", lambda: not is_mounted(point) or run("umount", point) == "", limit=30)
             wait_until(f"the client of {point} to exit", lambda: client.poll() is not None, pause=0.05)
             del self.clients[point]
 

@@ -5,6 +5,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
+from testkit.commands import is_healthy
+
 from ..commands import Word, run, wait_until
 from .base import Fault, Filesystem
 
@@ -77,8 +79,7 @@ class PolyFs(Filesystem):
         return next(node for node, host in self.hosts.items() if address == f"{host}:{NODE_PORT}")
 
     def is_healthy(self) -> bool:
-        status = self.status()
-        return bool(status["health"] == "ok" and len(status["nodes"]) == len(self.hosts))
+        return is_healthy(self.status(), len(self.hosts))
 
     def set_metadata(self, mode: str) -> None:
         self.metadata = mode

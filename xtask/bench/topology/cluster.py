@@ -101,7 +101,7 @@ class Cluster:
                 commit(file, [0])
             return False
 
-        wait_until(f"the volume's leaders to move to host {self.host}", has_followed, at_least_seconds + FOLLOW_LIMIT_SECONDS)
+        wait_until(f"the volume's leaders to move to host {self.host}", has_followed, limit=at_least_seconds + FOLLOW_LIMIT_SECONDS)
 
     def recover(self) -> None:
         """A failed row may have damaged its inputs."""

@@ -181,7 +181,7 @@ class Database:
         directory, figures = cluster.new_directory(), {}
         with self.load(data, self.new_runtime(), profile) as transactions:
             first = transactions()
-            wait_until("the first transactions", lambda: transactions() > first + CLIENTS, 30, pause=0.1)
+            wait_until("the first transactions", lambda: transactions() > first + CLIENTS, limit=30, pause=0.1)
             with cluster.slow_links():
                 time.sleep(profile.warm_up_s)
                 if has_account:

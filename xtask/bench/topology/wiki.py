@@ -76,7 +76,7 @@ def serving(host: int, code: Path, root: Path) -> Iterator[None]:
                 connect(host).close()
             return True
 
-        wait_until("PHP", is_ready, 30, pause=0.1)
+        wait_until("PHP", is_ready, limit=30, pause=0.1)
         server.check()
         yield
 
@@ -119,7 +119,7 @@ class Browser:
             return True
         what = f"host {self.host} to show version {version} of {page}"
         # DokuWiki may have cached the old text under a new mtime.
-        wait_until(what, lambda: wanted in self.request(page, "show&purge=true"), STALE_LIMIT_SECONDS, pause=0.1)
+        wait_until(what, lambda: wanted in self.request(page, "show&purge=true"), limit=STALE_LIMIT_SECONDS, pause=0.1)
         return False
 
     def save(self, page: str, version: int) -> None:
