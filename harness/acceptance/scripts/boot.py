@@ -11,19 +11,17 @@ from pathlib import Path
 from sys import argv
 from typing import Any
 
-from docker_disks import Disk
-from docker_hosts import WORK, attempt, passed, sh, until
+from testkit.checks import errno_of, passed
+from testkit.commands import Process, isolate, kill, start
+from testkit.disks import Disk
+from testkit.machines import WORK, attempt, sh, until
 
 CASE, BINARY, REPOSITORY = argv[1:]
 HELPER = "./mount.polyfs 127.0.0.1"
 
 
-def start_node(flags: str) -> subprocess.Popen[bytes]:
-    words = f"./polyfs node --listen 127.0.0.1 --serve-waypoint {flags}".split()
-    with open("log", "a") as log:
-        node = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=log)
-    assert node.stdout and node.stdout.readline(), Path("log").read_text()
-    return node
+def start_node(flags: str) -> Process:
+    return start(*f"./polyfs node --listen 127.0.0.1 --serve-waypoint {flags}".split())
 
 
 def problems(check: str) -> dict[str, Any]:
@@ -52,14 +50,9 @@ def guards() -> None:
     file = os.open("disk/web/unsaved", os.O_WRONLY | os.O_CREAT)
     os.write(file, b"saved")
     os.fsync(file)
-    node.kill()
-    node.wait()
+    kill(node)
     os.write(file, b"lost")
-    try:
-        os.close(file)
-    except OSError:
-        return
-    raise AssertionError("close succeeded without a node")
+    assert errno_of(os.close, file), "close succeeded without a node"
 
 
 def fstab() -> None:
@@ -113,11 +106,9 @@ def disks() -> None:
 
 
 if __name__ == "__main__":
-    assert os.getpid() == 1, "run this in namespaces of its own"
-    os.environ.pop("POLYFS_WAYPOINT", None)
+    isolate()
     for name in "polyfs", "mount.polyfs":
         os.symlink(BINARY, name)
-    # This namespace's copies of other tests' mounts would keep those busy.
-    sh("""umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; touch fstab
-        mount --bind fstab /etc/fstab; mount -t tmpfs none /run; mount -t tmpfs none /var/lib""")
+    sh("""touch fstab; mount --bind fstab /etc/fstab
+        mount -t tmpfs none /run; mount -t tmpfs none /var/lib""")
     {"fstab": fstab, "disks": disks}[CASE]()

@@ -11,21 +11,19 @@ import shlex
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
-from docker_hosts import (
+from strangers import NOBODY, PRIVATE, check_closed
+from testkit.checks import passed
+from testkit.commands import Done, is_healthy, isolate, logs_on_failure, output, start
+from testkit.machines import (
     ENVIRONMENT,
-    SWITCH,
     WORK,
-    Done,
     attempt,
-    output,
-    passed,
+    create_switch,
     sh,
     until,
 )
-from strangers import NOBODY, PRIVATE, check_closed
 
 SECRET = "/etc/polyfs/secret"
 SMALL = "--capacity 1GiB --headroom 0"
@@ -55,19 +53,8 @@ class Machine:
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         sh(f"mkdir -p {self.name}/{{bin,lib,m}}")
         self.install(binary)
-        words = [
-            "unshare",
-            "--net",
-            "--uts",
-            "--mount",
-            "bash",
-            "-ec",
-            BOOT,
-            str(number),
-        ]
-        init = subprocess.Popen(words, stdout=subprocess.PIPE)
-        assert init.stdout and init.stdout.readline()
-        self.pid = init.pid
+        unshare = ["unshare", "--net", "--uts", "--mount", "bash", "-ec"]
+        self.pid = start(*unshare, BOOT, number, log=None).pid
         sh(
             f"ip link add {self.name} up master switch type veth peer eth0 netns {self.pid}"
         )
@@ -123,11 +110,7 @@ class Machine:
         return json.loads(self.attempt("polyfs status --json").stdout or "{}")
 
     def await_health(self, count: int) -> None:
-        def is_healthy() -> bool:
-            status = self.status()
-            return status.get("health") == "ok" and len(status["nodes"]) == count
-
-        until(f"{count} nodes are healthy", is_healthy)
+        until(f"{count} nodes are healthy", lambda: is_healthy(self.status(), count))
 
     def store(self) -> None:
         self.sh(f"""(umask 077; echo {PRIVATE} >m/{PRIVATE}); sync m/{PRIVATE}
@@ -291,16 +274,11 @@ def upgrade_loopback() -> None:
 
 
 if __name__ == "__main__":
-    assert os.getpid() == 1, "run this in namespaces of its own"
+    isolate()
     os.umask(0o022)
     BINARY = sys.argv[2]
     # Another user may be unable to reach the original.
     shutil.copy(BINARY, "polyfs")
-    # This namespace's copies of other tests' mounts would keep those busy.
-    sh(f"umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs || true; {SWITCH}")
-    try:
+    create_switch()
+    with logs_on_failure("host*/*.log", 5):
         {"up": up, "loopback": loopback, "upgrade": upgrade}[sys.argv[1]]()
-    except BaseException:
-        for path in Path().glob("host*/*.log"):
-            print(path, *path.read_text().splitlines()[-5:], sep="\n  ")
-        raise

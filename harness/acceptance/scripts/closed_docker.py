@@ -1,9 +1,10 @@
 """Compose and Swarm are closed with their default settings: closed_docker.py CASE."""
 
-from docker_hosts import Host, network, sh, until
+from docker_hosts import Host, network
 from docker_single import COMPOSE, CREATE
 from docker_swarm import SECRET, STACK, form
 from strangers import PRIVATE, check_closed
+from testkit.machines import sh, until
 
 
 def check(what: str, host: Host) -> None:

@@ -3,7 +3,6 @@
 import os
 import sys
 
-from docker_hosts import ENVIRONMENT, output, sh
 from kubernetes_cluster import (
     MANIFEST,
     REPOSITORY,
@@ -17,6 +16,8 @@ from kubernetes_cluster import (
 )
 from kubernetes_single import RWX
 from strangers import PRIVATE, check_closed
+from testkit.commands import output
+from testkit.machines import ENVIRONMENT, sh
 
 INSTALL = {
     "manifest": f"kubectl apply -f {MANIFEST}",

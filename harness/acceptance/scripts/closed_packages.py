@@ -5,9 +5,9 @@ import shutil
 import sys
 from pathlib import Path
 
-from docker_hosts import sh, until
 from strangers import PRIVATE, check_closed
 from systemd_hosts import SHARE, SystemdHost, network
+from testkit.machines import sh, until
 
 UNITS = "polyfs-node", "polyfs-waypoint"
 

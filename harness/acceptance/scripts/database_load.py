@@ -5,9 +5,10 @@ import random
 import threading
 import time
 
-from docker_hosts import passed, until
 from takeover import Ledger
 from takeover_engines import Engine
+from testkit.checks import passed
+from testkit.machines import until
 
 CLIENTS = 3
 # Keeps the database small through a long test.

@@ -6,14 +6,15 @@ fault together. At the end their hosts are killed, and new ones must find every 
 
 import contextlib
 import signal
-import subprocess
 import sys
 from functools import partial
 
 from database_load import Load, wait_out
-from docker_hosts import attempt, frozen, sh
 from takeover import Host, start_cluster, start_node
 from takeover_engines import ContainedPostgres, Engine, MariaDb, Postgres, Sqlite
+from testkit.commands import Process, logs_on_failure
+from testkit.machines import attempt, sh
+from testkit.processes import frozen
 
 ENGINES: dict[str, type[Engine]] = {
     "postgres": Postgres,
@@ -24,7 +25,7 @@ ENGINES: dict[str, type[Engine]] = {
 
 
 class Site:
-    def __init__(self, nodes: list[subprocess.Popen[bytes]], names: list[str]) -> None:
+    def __init__(self, nodes: list[Process], names: list[str]) -> None:
         self.nodes, self.hosts = nodes, {}
         for name in names:
             sh(f"polyfs volume create {name} --for database")
@@ -90,8 +91,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
+    with logs_on_failure("host*.log", 6):
         main()
-    except Exception:
-        print(attempt("tail -n 6 host*.log").stdout)
-        raise

@@ -3,10 +3,12 @@
 import signal
 
 from database_load import Load, wait_out
-from docker_hosts import Host, attempt, frozen, network, sh, until
+from docker_hosts import Host, network
 from docker_single import CREATE, install
 from docker_swarm import SERVERS, load_servers
 from takeover_engines import Postgres
+from testkit.machines import attempt, sh, until
+from testkit.processes import frozen
 
 RUN = """docker run -d --name db --network host -v db:/var/lib/postgresql/data
     -e PGDATA=/var/lib/postgresql/data/pgdata -e POSTGRES_PASSWORD_FILE=/etc/group postgres:17"""

@@ -18,9 +18,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from docker_failover import Fault, freeze, partition, power_off
-from docker_hosts import WORK, Host, attempt, network, passed, sh, until
+from docker_hosts import Host, network
 from docker_swarm import DEPLOY, POSTGRES, SECRET, STACK, await_health, form
 from takeover_engines import CACHE, Engine, MariaDb, Postgres, Put, Sqlite, Valkey
+from testkit.checks import passed
+from testkit.machines import WORK, attempt, sh, until
 
 LIMIT = 600
 ROWS = 10
@@ -170,7 +172,7 @@ class Site:
     def await_service(self, host: Host) -> None:
         for it in DATABASES:
             what = f"{it.name} is up on {host.name}"
-            until(what, functools.partial(it.responds, host), LIMIT)
+            until(what, functools.partial(it.responds, host), limit=LIMIT)
 
     def on_one_host(self, script: str) -> None:
         """Runs a script after which Swarm replaces all tasks on the active host."""
@@ -181,7 +183,7 @@ class Site:
         def are_new() -> bool:
             return all(it and it not in old for it in self.containers(self.active))
 
-        until("all tasks are new", are_new, LIMIT)
+        until("all tasks are new", are_new, limit=LIMIT)
         self.await_service(self.active)
         self.manager.sh(f"{label}=yes {self.spare.name}")
 
@@ -193,7 +195,7 @@ class Site:
         until(
             f"all databases commit on {host.name}",
             lambda: all(it.count(host) >= count for it, count in wanted.items()),
-            LIMIT,
+            limit=LIMIT,
         )
 
     def rest(self) -> None:
@@ -222,7 +224,7 @@ def replace(
     gate, end = Path("gate/closed"), time.monotonic() + seconds
     gate.touch()
     with fault(old, [site.manager, new]):
-        until("the successors have started", lambda: all(site.containers(new)), LIMIT)
+        until("the successors have started", lambda: all(site.containers(new)), limit=LIMIT)
         time.sleep(1)
         counts = [it.count(old) for it in DATABASES]
         if not heals_first:
@@ -234,7 +236,7 @@ def replace(
     gate.unlink(missing_ok=True)
     site.active, site.spare = new, old
     await_health(site.hosts)
-    until("the old tasks are gone", lambda: not any(site.containers(old)), LIMIT)
+    until("the old tasks are gone", lambda: not any(site.containers(old)), limit=LIMIT)
     if heals_first:
         site.await_service(new)
         site.commit(new)
@@ -322,10 +324,10 @@ def share(site: Site) -> None:
     order = "--update-order start-first --update-parallelism 0"
     manager.sh(f"""{CREATE} --name web --replicas 3 {order} {health} {mount} app {APPEND}
         {CREATE} --name side {mount} app {APPEND}""")
-    until("a scaled service and its sidecar run", lambda: count("Running") == 4, LIMIT)
+    until("a scaled service and its sidecar run", lambda: count("Running") == 4, limit=LIMIT)
     manager.sh(f"docker run -d --name plain -v web:/data app {APPEND}")
     manager.sh("docker service update -d --force web")
-    until("the update ends", lambda: count("Shutdown") + count("Failed") >= 3, LIMIT)
+    until("the update ends", lambda: count("Shutdown") + count("Failed") >= 3, limit=LIMIT)
     assert (count("Running"), count("Failed")) == (4, 0), tasks()
     assert manager.sh("docker ps -q -f name=plain")
     for host in site.hosts:

@@ -6,7 +6,6 @@ acknowledges is noticed.
 """
 
 import contextlib
-import itertools
 import json
 import subprocess
 import threading
@@ -14,14 +13,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import NamedTuple
 
 import docker_swarm
-from docker_hosts import Host, frozen, network, passed, sh, timed, until
+from docker_hosts import Host, network
 from docker_swarm import (
     BACKGROUND,
     DEPLOY,
-    POSTGRES,
     SECRET,
     SERVERS,
     STACK,
@@ -30,6 +27,10 @@ from docker_swarm import (
     form,
     load_servers,
 )
+from postgres_ledger import Commits
+from testkit.checks import passed, timed
+from testkit.machines import sh, until
+from testkit.processes import frozen
 
 # Reported, not asserted: it depends on the load of the machine.
 TAKEOVER_TARGET_SECONDS = 15
@@ -40,68 +41,33 @@ volumes: {data: {driver: polyfs, driver_opts: {for: database}}}
 Fault = Callable[[Host, list[Host]], AbstractContextManager[None]]
 
 
-class Commit(NamedTuple):
-    number: int
-    host: Host
-    instance: str
-    sent: float
-    acknowledged: float
+def server_at(host: Host) -> str:
+    return f"host={host.address} user=postgres connect_timeout=5 keepalives_idle=3"
 
 
-class Ledger:
+class Ledger(Commits):
     """Inserts numbered rows at every host that accepts them, and records the commits."""
 
     def __init__(self, hosts: list[Host], database: Database) -> None:
         sh(database.client("psql -c 'create table ledger (n int primary key)'"))
-        self.commits: list[Commit] = []
-        self.numbers = itertools.count()
+        super().__init__()
         for host in hosts:
             threading.Thread(target=self.write, args=[host], daemon=True).start()
 
     def write(self, host: Host) -> None:
-        server = (
-            f"host={host.address} user=postgres connect_timeout=5 keepalives_idle=3"
-        )
-        command = [f"{POSTGRES}/psql", "-qAtXv", "ON_ERROR_STOP=1", server]
-        pipe, null = subprocess.PIPE, subprocess.DEVNULL
         while True:
-            with (
-                contextlib.suppress(BrokenPipeError),
-                subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null) as psql,
-            ):
-                while self.insert(host, psql):
-                    time.sleep(0.1)
+            self.insert_rows(server_at(host), subprocess.DEVNULL)
             time.sleep(2)
-
-    def insert(self, host: Host, psql: subprocess.Popen[bytes]) -> bool:
-        assert psql.stdin and psql.stdout
-        number, sent = next(self.numbers), time.monotonic()
-        # psql runs the query only if the insert has been acknowledged.
-        sql = f"insert into ledger values ({number});\nselect pg_postmaster_start_time();\n"
-        psql.stdin.write(sql.encode())
-        psql.stdin.flush()
-        if instance := psql.stdout.readline().decode():
-            self.commits.append(Commit(number, host, instance, sent, time.monotonic()))
-        return bool(instance)
 
     def await_commits(self, host: Host) -> None:
         start = len(self.commits)
         until(
             f"{host.name} acknowledges commits",
-            lambda: sum(it.host is host for it in self.commits[start:]) >= 10,
+            lambda: sum(it.server == server_at(host) for it in self.commits[start:]) >= 10,
         )
 
     def verify(self, database: Database) -> None:
-        commits = self.commits.copy()
-        rows = sh(database.client("psql -Atc 'select n from ledger'")).split()
-        lost = {it.number for it in commits} - set(map(int, rows))
-        assert not lost, f"acknowledged rows are lost: {sorted(lost)}"
-        terms: dict[str, list[Commit]] = {}
-        for commit in sorted(commits, key=lambda it: it.sent):
-            terms.setdefault(commit.instance, []).append(commit)
-        for old, new in itertools.pairwise(terms.values()):
-            assert old[-1].sent < new[0].acknowledged, (old[-1], new[0])
-        passed(f"{len(terms)} instances took turns; all {len(commits)} rows are there")
+        self.compare(lambda: sh(database.client("psql -Atc 'select n from ledger'")))
 
 
 @contextlib.contextmanager
@@ -176,7 +142,7 @@ def survive(
     await_health(hosts)
     until("the old instance is gone", lambda: not has_postgres(failed))
     until("its mount has ended", lambda: not failed.processes("--volume=db_data"))
-    late = [it for it in ledger.commits if it.host is failed and it.sent > taken]
+    late = [it for it in ledger.commits if it.server == server_at(failed) and it.sent > taken]
     assert not late, f"the old instance committed after the takeover: {late}"
     database.verify(run)
     ledger.verify(database)

@@ -4,8 +4,12 @@ import signal
 import sys
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from docker_hosts import Done, Host, frozen, network, output, passed, sh, timed, until
+from docker_hosts import Host, network
 from docker_single import CREATE, RUN, SERVE, install
+from testkit.checks import passed, timed
+from testkit.commands import Done, output
+from testkit.machines import sh, until
+from testkit.processes import frozen
 
 BACKGROUND = ThreadPoolExecutor()
 PARTIAL = "only a part of its image's files"

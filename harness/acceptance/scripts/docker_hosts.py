@@ -11,39 +11,26 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
-import time
-import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from docker_disks import Disk
+from testkit.checks import passed
+from testkit.commands import Done
+from testkit.disks import Disk
+from testkit.machines import (
+    CGROUP,
+    DOCKER_ROOT,
+    ENVIRONMENT,
+    Machine,
+    attempt,
+    create_switch,
+    sh,
+    until,
+)
+from testkit.processes import command_lines
 
 STACKS = Path(__file__).resolve().parents[3] / "docker"
-WORK = Path.cwd()
-CGROUP = f"polyfs-test-{uuid.uuid4()}"
-STARTED = time.monotonic()
-DOCKER_ROOT = os.environ.get("POLYFS_DOCKER_ROOT", "")
-ENVIRONMENT = {
-    "PATH": (DOCKER_ROOT and f"{DOCKER_ROOT}/clients:")
-    + "/usr/sbin:/usr/bin:/sbin:/bin",
-    "DOCKER_ROOT": DOCKER_ROOT,
-    "HOME": str(WORK),
-    "POLYFS_NO_SECRET": "1",
-    "POLYFS_WAYPOINT_STATE": "/dev/null",
-    "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE": "1",
-    "COMPOSE_HTTP_TIMEOUT": "180",
-}
-SWITCH = """
-mount --make-rshared /
-ip link set lo up
-ip link add switch type bridge
-ip addr add 10.77.0.254/24 dev switch
-ip link set switch up
-filter=/proc/sys/net/bridge/bridge-nf-call-iptables
-[ ! -e $filter ] || echo 0 >$filter
-"""
 # A host's first process. Like systemd, it restarts the engine.
 INIT = """
 hostname host$1
@@ -65,82 +52,15 @@ ip addr add 10.77.0.$1/24 dev eth0
 ip route add default via 10.77.0.254
 while :; do dockerd $2 || sleep 1; done
 """
-Done = subprocess.CompletedProcess[str]
 
 
-def attempt(script: str, **variables: str) -> Done:
-    return subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script],
-        env=ENVIRONMENT | variables,
-        input="",
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
-    )
-
-
-def output(done: Done) -> str:
-    assert done.returncode == 0, done
-    return done.stdout.strip()
-
-
-def sh(script: str) -> str:
-    return output(attempt(script))
-
-
-def passed(check: str) -> None:
-    print(f"ok {time.monotonic() - STARTED:.0f}s {check}", flush=True)
-
-
-def until(what: str, condition: Callable[[], object], limit: float = 240) -> None:
-    deadline = time.monotonic() + limit
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(1)
-    passed(what)
-
-
-@contextlib.contextmanager
-def timed(what: str, limit: float = float("inf")) -> Iterator[None]:
-    started = time.monotonic()
-    yield
-    took = time.monotonic() - started
-    print(f"figure {what} {took:.1f} s", flush=True)
-    assert took <= limit, f"{what} took {took:.1f} s, more than {limit} s"
-
-
-def stop_descendants(pid: int) -> Iterator[int]:
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for child in map(int, task.read_text().split()):
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(child, signal.SIGSTOP)
-                    yield child
-                yield from stop_descendants(child)
-
-
-@contextlib.contextmanager
-def frozen(init: int) -> Iterator[None]:
-    """Stops a host's processes. Its kernel keeps all connections open."""
-    stopped = [*stop_descendants(init), *stop_descendants(init)]
-    yield
-    for pid in reversed(stopped):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
-
-
-class Host:
+class Host(Machine):
     def __init__(self, number: int, flags: str, has_disk: bool = False) -> None:
-        self.number, self.address = number, f"10.77.0.{number}"
-        self.name = f"host{number}"
-        self.home = WORK / self.name
+        super().__init__("host", number)
         self.state = self.home / "lib/polyfs-docker"
         self.flags = (
             f"{flags} --cgroup-parent /{CGROUP} --exec-opt native.cgroupdriver=cgroupfs"
         )
-        self.machine: subprocess.Popen[bytes] | None = None
-        self.pid = 0
         sh(f"mkdir -p {self.name}/{{etc,lib}}")
         self.disk = Disk(self.home / "lib") if has_disk or DOCKER_ROOT else None
         (self.home / "etc/resolv.conf").write_text("nameserver 10.77.0.254\n")
@@ -148,34 +68,9 @@ class Host:
     def power_on(self) -> None:
         unshare = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child"]
         unshare.append("--propagation=slave")  # Or it would pin the other hosts' disks.
-        with open(self.home / "engine.log", "ab") as log:
-            self.machine = machine = subprocess.Popen(
-                [*unshare, "bash", "-euc", INIT, "init", str(self.number), self.flags],
-                cwd=self.home,
-                env=ENVIRONMENT,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-            )
-        assert machine.stdin and machine.stdout and machine.stdout.readline()
-        self.pid = int(sh(f"cat /proc/{machine.pid}/task/*/children"))
-        peer = f"name eth0 address 02:00:00:77:00:{self.number:02} netns {self.pid}"
-        sh(f"ip link add {self.name} up master switch type veth peer {peer}")
-        machine.stdin.write(b"\n")
-        machine.stdin.close()
-
-    def power_off(self) -> None:
-        """Cuts the link first, so peers see no reset. Only a `Disk` loses writes."""
-        if self.machine:
-            attempt(f"ip link del {self.name}")
-            if self.disk:
-                self.disk.fail()
-            if self.pid:
-                os.kill(self.pid, signal.SIGKILL)
-            self.machine.wait(120)
-            self.machine, self.pid = None, 0
-            if self.disk:
-                self.disk.recover()
+        init = ["bash", "-euc", INIT, "init", str(self.number), self.flags]
+        self.boot(*unshare, *init, log="engine.log", env=ENVIRONMENT)
+        self.connect()
 
     def await_engine(self) -> None:
         until(f"{self.name} has booted", lambda: self.poll("docker version"))
@@ -187,9 +82,6 @@ class Host:
         """
         socket = f"unix:///proc/{self.pid}/root/run/docker.sock"
         return attempt(functions + script, DOCKER_HOST=socket, STACKS=str(STACKS))
-
-    def sh(self, script: str) -> str:
-        return output(self.attempt(script))
 
     def poll(self, script: str) -> str:
         """Returns the output, or nothing if the script fails."""
@@ -211,12 +103,11 @@ class Host:
         """The processes of this host and its plugin that have all these arguments."""
         found = []
         namespace = os.readlink(f"/proc/{self.pid}/ns/pid")
-        for process in Path("/proc").glob("[0-9]*"):
+        for pid, arguments in command_lines():
             with contextlib.suppress(OSError):
-                arguments = (process / "cmdline").read_text().split("\0")
-                is_here = os.readlink(process / "ns/pid") == namespace
+                is_here = os.readlink(f"/proc/{pid}/ns/pid") == namespace
                 if is_here and set(words) <= {os.path.basename(a) for a in arguments}:
-                    found.append(int(process.name))
+                    found.append(pid)
         return found
 
     def kill(self, *words: str, how: int = signal.SIGKILL) -> None:
@@ -247,8 +138,7 @@ def network(
     count: int, flags: str = "", has_disks: bool = False
 ) -> Iterator[list[Host]]:
     """Yields hosts on one switch, all powered off."""
-    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
-    sh(SWITCH)
+    create_switch()
     build_app()
     hosts = [Host(number + 1, flags, has_disks) for number in range(count)]
     try:

@@ -11,9 +11,11 @@ import threading
 from pathlib import Path
 
 import mirror_targets
-from docker_hosts import Host, network, passed, sh, until
+from docker_hosts import Host, network
 from docker_swarm import DEPLOY, SHARED, deploy, form
 from mirror_targets import Bucket, Tree
+from testkit.checks import passed
+from testkit.machines import sh, until
 
 SERVER = "10.77.0.254"
 TOOLS = Path(os.environ["POLYFS_CACHE"])

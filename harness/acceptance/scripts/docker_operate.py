@@ -8,7 +8,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from docker_hosts import STACKS, Done, Host, network, output, passed, sh, timed, until
+from docker_hosts import STACKS, Host, network
+from testkit.checks import passed, timed
+from testkit.commands import Done, output
+from testkit.machines import sh, until
 
 STACK = 'docker stack deploy --resolve-image never -c "$STACKS/polyfs.yml" polyfs'
 SECRET = "docker run --rm polyfs secret new | docker secret create polyfs -"

@@ -3,8 +3,10 @@
 import sys
 from pathlib import Path
 
-from docker_hosts import Host, network, passed, until
+from docker_hosts import Host, network
 from docker_single import COMPOSE, CREATE, RUN, SERVE, has_data, install, request
+from testkit.checks import passed
+from testkit.machines import until
 
 AGENT = "$(docker ps -aq -f name=agent)"
 

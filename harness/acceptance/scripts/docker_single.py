@@ -9,7 +9,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from docker_hosts import Host, network, passed, timed, until
+from docker_hosts import Host, network
+from testkit.checks import passed, timed
+from testkit.machines import until
 
 COMPOSE = 'docker-compose -p polyfs -f "$STACKS/compose.yml"'
 CREATE = "docker volume create -d polyfs"
@@ -164,7 +166,7 @@ def failed_restart(host: Host) -> None:
     host.kill("polyfs", "--volume=frail")
     until("a container's restart fails", lambda: state("Error"))
     host.sh("on_host mkdir /var/lib/needed")
-    until("the agent starts it later", lambda: state("Running") == "true", 60)
+    until("the agent starts it later", lambda: state("Running") == "true", limit=60)
     host.sh("docker stop frail; sleep 6")
     assert state("Running") == "false"
     host.sh("docker rm frail")

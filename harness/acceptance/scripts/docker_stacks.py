@@ -6,8 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from docker_hosts import Host, network, output, passed, until
+from docker_hosts import Host, network
 from docker_operate import RUN, STACK, add, as_user, await_members, initialise
+from testkit.checks import passed
+from testkit.commands import output
+from testkit.machines import until
 
 ROTATE = "polyfs docker rotate-secret"
 SERVICE = "docker service create -d --no-resolve-image --network host"

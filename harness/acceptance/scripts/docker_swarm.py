@@ -9,7 +9,10 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
-from docker_hosts import Done, Host, attempt, network, passed, sh, timed, until
+from docker_hosts import Host, network
+from testkit.checks import passed, timed
+from testkit.commands import Done, is_healthy
+from testkit.machines import attempt, sh, until
 
 DEPLOY = "docker stack deploy --resolve-image never"
 STACK = f'{DEPLOY} -c "$STACKS/polyfs.yml" polyfs'
@@ -82,10 +85,6 @@ def load_servers(host: Host) -> None:
 
 
 def await_health(hosts: list[Host]) -> None:
-    def is_healthy() -> bool:
-        status = hosts[0].status()
-        return status.get("health") == "ok" and len(status["nodes"]) == len(hosts)
-
     def has_settled() -> bool:
         """A manager that returns can force Swarm into an election."""
         views = "".join(host.poll("docker node ls") + "\n" for host in hosts)
@@ -95,7 +94,7 @@ def await_health(hosts: list[Host]) -> None:
         return is_ready and has_all_managers and "Unreachable" not in views
 
     until("the swarm has settled", has_settled)
-    until(f"{len(hosts)} nodes are healthy", is_healthy)
+    until(f"{len(hosts)} nodes are healthy", lambda: is_healthy(hosts[0].status(), len(hosts)))
     until("all agents are healthy", lambda: all(map(Host.agent_is_healthy, hosts)))
 
 
@@ -255,7 +254,7 @@ def update(hosts: list[Host], database: Database) -> None:
     state = "docker service inspect -f '{{.UpdateStatus.State}}' polyfs_agent"
     with timed("stack update"):
         hosts[0].sh(f"POLYFS_IMAGE=polyfs:next {STACK}")
-        until("the update completes", lambda: hosts[0].poll(state) == "completed", 600)
+        until("the update completes", lambda: hosts[0].poll(state) == "completed", limit=600)
     assert pgbench.poll() is None and "error" not in Path("pgbench.log").read_text()
     pgbench.kill()
     for host in hosts:

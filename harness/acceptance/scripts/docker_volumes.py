@@ -8,8 +8,10 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from docker_hosts import DOCKER_ROOT, Host, network, passed, until
+from docker_hosts import Host, network
 from docker_single import CREATE, RUN, SERVE, has_data, install, is_mounted
+from testkit.checks import passed
+from testkit.machines import DOCKER_ROOT, until
 
 AGENT = "$(docker ps -q -f name=agent)"
 SAVE = "sh -c 'echo kept | dd of=/data/file conv=fsync'"

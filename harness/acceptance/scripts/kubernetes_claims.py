@@ -4,7 +4,6 @@ import json
 import sys
 from typing import Any
 
-from docker_hosts import attempt, output, passed, sh, until
 from kubernetes_cluster import (
     IDLE,
     MANIFEST,
@@ -33,6 +32,9 @@ from kubernetes_single import (
     volume_of,
     volumes,
 )
+from testkit.checks import passed
+from testkit.commands import output
+from testkit.machines import attempt, sh, until
 
 GROUP = "snapshot.storage.k8s.io"
 CLAIMS = "persistentvolumeclaims"
@@ -125,7 +127,7 @@ def await_bound(name: str, namespace: str = "default") -> None:
     until(
         f"{name} is bound",
         lambda: get(CLAIMS, name, namespace)["status"]["phase"] == "Bound",
-        100,
+        limit=100,
     )
 
 
@@ -181,7 +183,7 @@ def check_snapshots(snapshotter: Snapshotter) -> None:
     run_once("uploads", "echo new >/data/dir/file")
     name = volume_of("uploads")
     sh("kubectl delete pvc uploads")
-    until("the snapshot's claim is deleted", lambda: name not in volumes(), 60)
+    until("the snapshot's claim is deleted", lambda: name not in volumes(), limit=60)
     assert "has VolumeSnapshots" in polyfs("volume remove default/uploads --now")["why"]
     assert [it["claim"] for it in polyfs("snapshot list")] == ["default/uploads"]
 
@@ -215,7 +217,7 @@ def check_clone_sources() -> None:
             lambda: (
                 "polyfs/clone-source" in get(CLAIMS, name)["metadata"]["finalizers"]
             ),
-            60,
+            limit=60,
         )
 
     apply(
@@ -231,7 +233,7 @@ def check_clone_sources() -> None:
     until(
         "the source goes after its last clone",
         lambda: not get(CLAIMS, "uploads-monday"),
-        60,
+        limit=60,
     )
 
     name = volume_of("first")
@@ -241,7 +243,7 @@ def check_clone_sources() -> None:
         kubectl patch pvc first --type merge -p '{"metadata": {"finalizers": null}}'""")
     await_event(name, "the pending claim second is a clone")
     assert run_once("second", "cat /data/dir/file") == "old"
-    until("so does a source that had no finalizer", lambda: name not in volumes(), 60)
+    until("so does a source that had no finalizer", lambda: name not in volumes(), limit=60)
 
 
 def install() -> None:
@@ -315,7 +317,7 @@ def restore(node: Node) -> None:
     assert not objects()
     lose_all_data(node)
     sh(documented("Restoring all claims", TARGET="/tmp/repository"))
-    until("all claims are as before", lambda: objects() == before, 60)
+    until("all claims are as before", lambda: objects() == before, limit=60)
     sh("kubectl apply --server-side --field-manager polyfs-restore -f claims.json")
     apply(database, copy)
     assert run_once("copy", "cat /data/dir/file") == "old"
@@ -326,7 +328,7 @@ def restore(node: Node) -> None:
     until(
         "a restored claim's volume is deleted with it",
         lambda: name not in volumes(),
-        60,
+        limit=60,
     )
 
 

@@ -12,26 +12,26 @@ import json
 import os
 import signal
 import ssl
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from docker_disks import Disk
-from docker_hosts import (
+from docker_hosts import build_app
+from manual import GUIDES, code_block
+from testkit.checks import passed
+from testkit.commands import Done, output
+from testkit.disks import Disk
+from testkit.machines import (
     CGROUP,
     ENVIRONMENT,
-    SWITCH,
     WORK,
-    Done,
+    Machine,
     attempt,
-    build_app,
-    output,
-    passed,
+    create_switch,
     sh,
     until,
 )
-from manual import GUIDES, code_block
+from testkit.processes import command_lines
 
 TOOLS = os.environ["POLYFS_KUBERNETES_ROOT"]
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -176,7 +176,7 @@ def await_agents(count: int) -> None:
         pods = pods_of("agent", "host")
         return len(pods) == 2 * count and all(map(is_ready, pods))
 
-    until("all PolyFS pods are ready", are_ready, 400)
+    until("all PolyFS pods are ready", are_ready, limit=400)
 
 
 def await_event(name: str, text: str) -> None:
@@ -243,13 +243,9 @@ def build_image(directory: str, tag: str, **config: object) -> Path:
     return Path(f"share/{directory}.tar")
 
 
-class Node:
+class Node(Machine):
     def __init__(self, number: int, has_disk: bool) -> None:
-        self.number, self.address = number, f"10.77.0.{number}"
-        self.name = f"node{number}"
-        self.home = WORK / self.name
-        self.machine: subprocess.Popen[bytes] | None = None
-        self.pid = 0
+        super().__init__("node", number)
         sh(f"mkdir -p {self.name}/{{root,state}}")
         sh(f"ip route add 10.244.{number}.0/24 via {self.address}")
         self.disk = Disk(self.home / "state") if has_disk else None
@@ -272,38 +268,12 @@ class Node:
         enter = "".join(f"echo 0 >{it}/cgroup.procs; " for it in self.cgroups)
         unshare = "unshare --net --pid --ipc --uts --cgroup --mount-proc --kill-child"
         init = Path(__file__).with_name("kubernetes_node.sh")
-        with open(self.home / "node.log", "ab") as log:
-            self.machine = machine = subprocess.Popen(
-                [
-                    "bash",
-                    "-ec",
-                    f"{enter} exec {unshare} bash {init} {self.number} {TOOLS}",
-                ],
-                cwd=self.home,
-                env={"PATH": "/usr/sbin:/usr/bin"},
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-            )
-        assert machine.stdin and machine.stdout and machine.stdout.readline()
-        self.pid = int(sh(f"cat /proc/{machine.pid}/task/*/children"))
-        peer = f"name eth0 address 02:00:00:77:00:{self.number:02} netns {self.pid}"
-        sh(f"ip link add {self.name} up master switch type veth peer {peer}")
-        machine.stdin.write(b"\n")
-        machine.stdin.close()
+        script = f"{enter} exec {unshare} bash {init} {self.number} {TOOLS}"
+        self.boot("bash", "-ec", script, log="node.log", env={"PATH": "/usr/sbin:/usr/bin"})
+        self.connect()
 
     def power_off(self) -> None:
-        """Cuts the link first, so peers see no reset. Only a `Disk` loses writes."""
-        if self.machine:
-            attempt(f"ip link del {self.name}")
-            if self.disk:
-                self.disk.fail()
-            if self.pid:
-                os.kill(self.pid, signal.SIGKILL)
-            self.machine.wait(120)
-            self.machine, self.pid = None, 0
-            if self.disk:
-                self.disk.recover()
+        super().power_off()
         for cgroup in filter(Path.exists, self.cgroups):
             sh(
                 f"for _ in $(seq 100); do ! find {cgroup} -depth -type d -delete || exit 0; sleep 0.2; done; exit 1"
@@ -314,9 +284,6 @@ class Node:
             f"nsenter -t {self.pid} -m -n -p -u env PATH=/tools/bin:/usr/sbin:/usr/bin"
         )
         return attempt(f'{enter} bash -euo pipefail -c "$SCRIPT"', SCRIPT=script)
-
-    def sh(self, script: str) -> str:
-        return output(self.attempt(script))
 
     def load(self, image: Path) -> None:
         self.sh(f"ctr -n k8s.io images import /{image}")
@@ -329,15 +296,12 @@ class Node:
     def processes(self, *words: str) -> list[int]:
         """The processes of this node and its pods that have all these arguments."""
         found = {}
-        for process in Path("/proc").glob("[0-9]*"):
+        for pid, arguments in command_lines():
             with contextlib.suppress(OSError):
-                arguments = (process / "cmdline").read_text().split("\0")
-                is_here = f"{CGROUP}-{self.name}" in (process / "cgroup").read_text()
+                is_here = f"{CGROUP}-{self.name}" in Path(f"/proc/{pid}/cgroup").read_text()
                 if is_here and set(words) <= {os.path.basename(a) for a in arguments}:
-                    parent = (
-                        (process / "stat").read_text().rpartition(")")[2].split()[1]
-                    )
-                    found[int(process.name)] = int(parent), arguments
+                    parent = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]
+                    found[pid] = int(parent), arguments
         # Until it calls exec, a child has its parent's arguments.
         return [
             pid
@@ -372,10 +336,9 @@ def cluster(
     count: int, has_disks: bool = False, server_flags: str = ""
 ) -> Iterator[list[Node]]:
     """Yields ready nodes that have the images polyfs:latest and app:1."""
-    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
     is_unified = Path("/sys/fs/cgroup/cgroup.controllers").exists()
     assert not is_unified, "the test nodes need cgroup v1"
-    sh(SWITCH)
+    create_switch()
     sh(f"""mkdir share; mv polyfs.tar share; cd share
         openssl req {KEY} -subj /CN=test -keyout ca.key -out ca.crt \
             -addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign""")

@@ -3,8 +3,9 @@
 import json
 from typing import Any
 
-from docker_hosts import attempt, passed, sh, timed, until
 from kubernetes_cluster import MANIFEST, Node, await_agents, cluster, count_guards, get
+from testkit.checks import passed, timed
+from testkit.machines import attempt, sh, until
 
 STATE = "/var/lib/polyfs-kubernetes"
 
@@ -34,7 +35,7 @@ def replace(first: Node, second: Node, third: Node) -> None:
     third.sh(f"echo '/dev/lost {STATE}/node ext4 nofail' >/etc/fstab")
     sh(f"kubectl annotate node node1 polyfs/data=/a,/b; kubectl apply -f {MANIFEST}")
     log = "grep -rh 'is not mounted' node3/root/var/log/pods/polyfs_polyfs-agent*"
-    until("an unmounted disk is refused", lambda: attempt(log).stdout, 400)
+    until("an unmounted disk is refused", lambda: attempt(log).stdout, limit=400)
     assert not (third.home / "state/node").exists()
     third.sh("rm /etc/fstab")
     await_agents(3)

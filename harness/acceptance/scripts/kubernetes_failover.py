@@ -5,13 +5,11 @@ import itertools
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from docker_hosts import output, passed, sh, timed, until
 from docker_swarm import POSTGRES, SERVERS
 from kubernetes_cluster import (
     MANIFEST,
@@ -39,6 +37,10 @@ from kubernetes_single import (
     stateful_set,
     storage_class,
 )
+from postgres_ledger import Commits
+from testkit.checks import passed, timed
+from testkit.commands import output
+from testkit.machines import sh, until
 
 ROLLOUT = "kubectl -n polyfs rollout status ds/polyfs-agent --timeout 380s"
 
@@ -127,19 +129,11 @@ def check_policies(nodes: list[Node]) -> None:
     passed("the parameters replicas, disks and local place a claim's data")
 
 
-class Commit(NamedTuple):
-    number: int
-    instance: str
-    sent: float
-    acknowledged: float
-
-
-class Ledger:
+class Ledger(Commits):
     """Inserts numbered rows into each instance for as long as that accepts them."""
 
     def __init__(self) -> None:
-        self.commits: list[Commit] = []
-        self.numbers = itertools.count()
+        super().__init__()
         self.client = threading.Thread()
         self.server = ""
 
@@ -159,32 +153,13 @@ class Ledger:
 
     def connect(self) -> None:
         """Starts a client of the current instance. Earlier clients keep their connections."""
-        until("PostgreSQL is up", self.is_up, 480)
+        until("PostgreSQL is up", self.is_up, limit=480)
         self.query("create table if not exists ledger (n int primary key)")
         self.client = threading.Thread(
-            target=self.write, args=[self.server], daemon=True
+            target=self.insert_rows, args=[self.server], daemon=True
         )
         self.client.start()
         self.await_commits()
-
-    def write(self, server: str) -> None:
-        command = [f"{POSTGRES}/psql", "-qAtXv", "ON_ERROR_STOP=1", server]
-        pipe = subprocess.PIPE
-        with (
-            contextlib.suppress(BrokenPipeError),
-            subprocess.Popen(command, stdin=pipe, stdout=pipe) as psql,
-        ):
-            assert psql.stdin and psql.stdout
-            while True:
-                number, sent = next(self.numbers), time.monotonic()
-                # psql runs the query only if the insert has been acknowledged.
-                sql = f"insert into ledger values ({number});\nselect pg_postmaster_start_time();\n"
-                psql.stdin.write(sql.encode())
-                psql.stdin.flush()
-                if not (instance := psql.stdout.readline().decode()):
-                    return
-                self.commits.append(Commit(number, instance, sent, time.monotonic()))
-                time.sleep(0.1)
 
     def await_commits(self) -> None:
         """Fails if the latest client has seen any error."""
@@ -196,17 +171,7 @@ class Ledger:
         assert self.client.is_alive(), "a statement failed"
 
     def verify(self) -> None:
-        commits = self.commits.copy()
-        lost = {it.number for it in commits} - set(
-            map(int, self.query("table ledger").split())
-        )
-        assert not lost, f"acknowledged rows are lost: {sorted(lost)}"
-        terms: dict[str, list[Commit]] = {}
-        for commit in sorted(commits, key=lambda it: it.sent):
-            terms.setdefault(commit.instance, []).append(commit)
-        for old, new in itertools.pairwise(terms.values()):
-            assert old[-1].sent < new[0].acknowledged, (old[-1], new[0])
-        passed(f"{len(terms)} instances took turns; all {len(commits)} rows are there")
+        self.compare(lambda: self.query("table ledger"))
 
 
 def load_next_release(nodes: list[Node]) -> None:
@@ -309,7 +274,7 @@ def postgres(nodes: list[Node]) -> None:
             node.power_off()
         for node in nodes:
             node.power_on()
-        until("PostgreSQL is back", ledger.is_up, 600)
+        until("PostgreSQL is back", ledger.is_up, limit=600)
     ledger.connect()
     ledger.verify()
     await_health(3)

@@ -7,7 +7,6 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from docker_hosts import ENVIRONMENT, Done, attempt, output, passed, sh, timed, until
 from docker_swarm import POSTGRES
 from kubernetes_cluster import (
     MANIFEST,
@@ -35,6 +34,9 @@ from kubernetes_failover import (
 )
 from kubernetes_single import RWX, WRITER, check_writer, volume_of, volumes
 from manual import code_block
+from testkit.checks import passed, timed
+from testkit.commands import Done, output
+from testkit.machines import ENVIRONMENT, attempt, sh, until
 
 CACHE = os.environ["POLYFS_CACHE"]
 REGISTRY = "docker.io/library"

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from docker_hosts import output, passed, sh, until
 from kubernetes_cluster import (
     MANIFEST,
     Node,
@@ -15,6 +14,9 @@ from kubernetes_cluster import (
     pod,
     run_in,
 )
+from testkit.checks import passed
+from testkit.commands import output
+from testkit.machines import sh, until
 
 STATE = "/var/lib/polyfs-kubernetes"
 DISK_BYTES = 2000 << 20
@@ -52,7 +54,7 @@ def check(node: Node) -> None:
     apply(pod("late", "a", "sleep 80; echo kept >/data/late; sleep 1000"))
     await_pods("writer", "reader", "late")
     exchange("writer", "reader")
-    until("two idle mounts have 16 threads", lambda: count_threads(node) == 16, 60)
+    until("two idle mounts have 16 threads", lambda: count_threads(node) == 16, limit=60)
 
     (supervisor,) = node.processes("kubernetes", "host")
     groups = Path(f"/proc/{supervisor}/cgroup").read_text()

@@ -3,9 +3,10 @@
 import json
 from pathlib import Path
 
-from docker_hosts import passed, sh, until
 from kubernetes_cluster import MANIFEST, Node, await_agents, check_budget, cluster
 from kubernetes_drain import STATE, check_blocked, drain, status
+from testkit.checks import passed
+from testkit.machines import sh, until
 
 
 def limit_critical_pods() -> str:
@@ -55,7 +56,7 @@ def replace(first: Node, second: Node, observer: Node) -> None:
     sh(f"kubectl uncordon {second.name}")
     check_budget(3)
     first.power_on()
-    until("the deleted node returns", lambda: states() == ["alive"], 400)
+    until("the deleted node returns", lambda: states() == ["alive"], limit=400)
     check_budget(4)
 
 

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from docker_hosts import attempt, output, passed, sh, timed, until
 from kubernetes_cluster import (
     REPOSITORY,
     Node,
@@ -29,6 +28,9 @@ from kubernetes_single import (
     volume_of,
     volumes,
 )
+from testkit.checks import passed, timed
+from testkit.commands import output
+from testkit.machines import attempt, sh, until
 
 AGENT = "kubectl -n polyfs exec -i ds/polyfs-agent -- polyfs"
 

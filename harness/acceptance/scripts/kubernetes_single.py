@@ -7,7 +7,6 @@ import time
 from pathlib import Path
 from typing import Any
 
-from docker_hosts import attempt, output, passed, sh, timed, until
 from kubernetes_cluster import (
     IDLE,
     MANIFEST,
@@ -29,6 +28,9 @@ from kubernetes_cluster import (
     request,
     run_in,
 )
+from testkit.checks import passed, timed
+from testkit.commands import output
+from testkit.machines import attempt, sh, until
 
 # Exits on the first failed call. It holds a descriptor and a lock throughout.
 WRITER = """
@@ -155,7 +157,7 @@ def check_specification(node: Node) -> None:
     node.sh(f"test ! -e '{first}'; mkdir {second}; touch {second}/precious")
     assert unpublish(second) != ok
     node.sh(f"rm {second}/precious; rmdir {second}")
-    until("a released volume can be deleted", lambda: delete() == ok, 60)
+    until("a released volume can be deleted", lambda: delete() == ok, limit=60)
     passed("CSI calls are idempotent, and return the specified codes")
 
 
@@ -177,7 +179,7 @@ def check_abandoned_pod(node: Node) -> None:
         node.attempt(f"mkdir -p {parent}")
         return publish(old) == 0
 
-    until("ReadWriteOnce admits a neighbour of a running pod", is_published, 60)
+    until("ReadWriteOnce admits a neighbour of a running pod", is_published, limit=60)
     assert publish(new) == 9
     unpublish(old)
     assert publish(new) == 0
@@ -293,7 +295,7 @@ def check_claims() -> None:
 
     until("the claim has grown", lambda: status()["capacity"]["storage"] == "64Mi")
     until(
-        "the pod can use the space", lambda: run_in("filler", fill).returncode == 0, 60
+        "the pod can use the space", lambda: run_in("filler", fill).returncode == 0, limit=60
     )
 
     def has_statistics() -> bool:
@@ -311,11 +313,11 @@ def await_cleanup(node: Node, *kept: str) -> None:
     def names(path: str) -> set[str]:
         return {it["metadata"]["name"] for it in request("GET", path)["items"]}
 
-    until("no claim is left", lambda: not names("persistentvolumeclaims"), 400)
+    until("no claim is left", lambda: not names("persistentvolumeclaims"), limit=400)
     until(
         "no PersistentVolume is left",
         lambda: names("persistentvolumes") == set(kept),
-        400,
+        limit=400,
     )
     until(
         "no mount is left",
@@ -393,7 +395,7 @@ def await_replacement(name: str, old: Any) -> None:
         new = get("pods", name)
         return is_ready(new) and new["metadata"]["uid"] != old["metadata"]["uid"]
 
-    until(f"{name} has been replaced", is_replaced, 400)
+    until(f"{name} has been replaced", is_replaced, limit=400)
 
 
 def await_refusal(node: Node, pattern: str) -> str:

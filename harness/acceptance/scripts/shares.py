@@ -17,8 +17,10 @@ from functools import partial
 from pathlib import Path
 
 import nfs_client
-from docker_hosts import ENVIRONMENT, WORK, attempt, passed, sh, until
 from manual import code_block
+from testkit.checks import passed
+from testkit.commands import isolate, kill
+from testkit.machines import ENVIRONMENT, WORK, attempt, sh, until
 
 CACHE = os.environ.get("POLYFS_CACHE", "/var/tmp/polyfs-tools")
 GATEWAY = "10.0.0.1"
@@ -27,11 +29,11 @@ documented = partial(code_block, ["shares.md"])
 
 
 def prepare(package: str, binary: str) -> None:
-    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
+    isolate()
     assert Path(CACHE, package).is_dir(), f"no {package}: run `cargo xtask install`"
     ENVIRONMENT["PATH"] = f"{WORK}/bin:{ENVIRONMENT['PATH']}"
     ENVIRONMENT["POLYFS_WAYPOINT"] = "127.0.0.1"
-    sh(f"""ip link set lo up; ip address add {GATEWAY}/24 dev lo
+    sh(f"""ip address add {GATEWAY}/24 dev lo
         for it in /run /srv /var/{{cache,lib,log}}; do mount -t tmpfs -o mode=755 empty $it; done
         mkdir bin other /run/{{upper,work}}; ln -s {binary} bin/polyfs
         mount -t overlay -o lowerdir={CACHE}/{package}/usr:/usr overlay /usr
@@ -47,7 +49,7 @@ def serve(port: int, command: str) -> subprocess.Popen[bytes]:
     server = subprocess.Popen(
         command.split(), env=ENVIRONMENT, stdin=subprocess.DEVNULL
     )
-    until(f"port {port} is open", lambda: sh(f"ss -Hltn sport = {port}"), 60)
+    until(f"port {port} is open", lambda: sh(f"ss -Hltn sport = {port}"), limit=60)
     return server
 
 
@@ -167,7 +169,7 @@ def check_previous_versions(client: Smb) -> None:
     report = OTHER / "folder/report"
     report.write_bytes(b"first")
     sh("polyfs snapshot schedule files weekly:2")
-    until("a scheduled snapshot", lambda: "auto-7d" in sh("ls other/.snapshots"), 30)
+    until("a scheduled snapshot", lambda: "auto-7d" in sh("ls other/.snapshots"), limit=30)
     first = newest("auto-7d")
     report.write_bytes(b"second")
     sh(documented("Previous Versions"))
@@ -243,8 +245,7 @@ def nfs(binary: str) -> None:
         sh("polyfs reload /srv/files")
     passed("an open file follows another mount's writes, and survives a reload")
 
-    server.kill()
-    server.wait()
+    kill(server)
     device = os.stat("/srv/files").st_dev
     [mount] = re.findall("polyfs mount .*", documented("The volume"))
     sh(f"mkdir old; mount --move /srv/files old; {mount}")

@@ -3,7 +3,8 @@
 import re
 import shlex
 
-from docker_hosts import attempt, passed, sh
+from testkit.checks import passed
+from testkit.machines import attempt, sh
 
 # Tests give this name to a volume and a file, and put it in that file.
 PRIVATE = "payroll"

@@ -9,8 +9,9 @@ import sys
 import time
 from pathlib import Path
 
-from docker_hosts import passed, sh, until
 from systemd_hosts import SHARE, SystemdHost, network
+from testkit.checks import passed
+from testkit.machines import sh, until
 
 DEB, TREE = map(Path, sys.argv[1:])
 FSTAB = """/share/a /disks/a none bind,noauto

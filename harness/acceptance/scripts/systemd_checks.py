@@ -5,9 +5,10 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 
-from docker_hosts import attempt, passed
 from systemd_hosts import LIMIT_SECONDS, SHARE, SystemdHost
 from systemd_site import writers
+from testkit.checks import passed
+from testkit.machines import attempt
 
 ACKS = SHARE / "acks"
 

@@ -5,10 +5,10 @@ import time
 from collections.abc import Callable, Iterator
 from random import Random
 
-from docker_hosts import until
 from systemd_checks import ACKS, check_local_disks
 from systemd_hosts import LIMIT_SECONDS, SHARE, SystemdHost
 from systemd_site import DOCUMENTS, SERVICES, deploy_app, documented
+from testkit.machines import until
 
 Hosts = list[SystemdHost]
 OPERATIONS = "docker-operations.md"
@@ -122,7 +122,7 @@ def replacing(hosts: Hosts, filters: str) -> Iterator[None]:
     until(
         "the tasks are replaced",
         lambda: all(set(host.poll(listing).split()) - before for host in hosts),
-        LIMIT_SECONDS,
+        limit=LIMIT_SECONDS,
     )
 
 
@@ -137,7 +137,7 @@ def rotation(hosts: Hosts, _: Random) -> None:
     until(
         "the backup service reaches the cluster",
         lambda: any(host.poll(probe) for host in hosts),
-        LIMIT_SECONDS,
+        limit=LIMIT_SECONDS,
     )
 
 

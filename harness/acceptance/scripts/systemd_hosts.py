@@ -7,12 +7,13 @@ namespaces. The hosts share this machine's kernel, so they get no way to configu
 import contextlib
 import os
 import signal
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from docker_disks import Disk, run
-from docker_hosts import CGROUP, SWITCH, WORK, Done, Host, attempt, sh, until
+from docker_hosts import Host
+from testkit.commands import Done, capture, run
+from testkit.disks import Disk
+from testkit.machines import CGROUP, WORK, attempt, create_switch, sh, until
 
 # The hosts see it as /share. It survives a power-off, as does their /var/log.
 SHARE = WORK / "share"
@@ -114,25 +115,12 @@ class SystemdHost(Host):
     def power_on(self) -> None:
         self.cgroup.mkdir(parents=True)
         unshare = "unshare --net --uts --ipc --pid --cgroup --mount --kill-child"
-        with open(self.home / "log/boot.log", "ab") as log:
-            self.machine = machine = subprocess.Popen(
-                [*in_cgroup(self.cgroup), *unshare.split(), "bash", "-euc", BOOT],
-                cwd=self.home,
-                env=ENVIRONMENT,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                start_new_session=True,
-            )
-        assert machine.stdin and machine.stdout and machine.stdout.readline()
-        self.pid = int(sh(f"cat /proc/{machine.pid}/task/*/children"))
+        command = [*in_cgroup(self.cgroup), *unshare.split(), "bash", "-euc", BOOT]
+        machine = self.boot(*command, log="log/boot.log", env=ENVIRONMENT, start_new_session=True)
         # systemd can enable controllers only if its root cgroup has no other process.
         (self.cgroup / "init.scope").mkdir()
         (self.cgroup / "init.scope/cgroup.procs").write_text(str(machine.pid))
-        peer = f"name eth0 address 02:00:00:77:00:{self.number:02} netns {self.pid}"
-        sh(f"ip link add {self.name} up master switch type veth peer {peer}")
-        machine.stdin.write(b"\n")
-        machine.stdin.close()
+        self.connect()
 
     def power_off(self) -> None:
         """No process sees its link or disk fail, and peers see no reset."""
@@ -158,7 +146,7 @@ class SystemdHost(Host):
 
     def await_engine(self) -> None:
         what = f"{self.name} has booted"
-        until(what, lambda: self.poll("docker version"), LIMIT_SECONDS)
+        until(what, lambda: self.poll("docker version"), limit=LIMIT_SECONDS)
 
     def attempt(self, script: str) -> Done:
         """Runs a script on the host, as root."""
@@ -166,14 +154,7 @@ class SystemdHost(Host):
         enter = f"nsenter -t {self.pid} -n -u -i -p -C -m {CONFINE}"
         shell = f"timeout -k 10 {2 * LIMIT_SECONDS} bash -euo pipefail -c"
         words = [*enter.split(), *shell.split(), script]
-        return subprocess.run(
-            [*in_cgroup(self.cgroup / "init.scope"), *words],
-            env=ENVIRONMENT,
-            input="",
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        return capture(*in_cgroup(self.cgroup / "init.scope"), *words, env=ENVIRONMENT, text="")
 
     def save_logs(self, tree: Path) -> None:
         """Leaves the journal as text, and the logs of the plugin, in the host's `log`."""
@@ -192,9 +173,8 @@ def in_cgroup(cgroup: Path) -> list[str]:
 @contextlib.contextmanager
 def network(count: int, tree: Path) -> Iterator[list[SystemdHost]]:
     """Yields hosts on one switch, all powered off, whose disks are copies of `tree`."""
-    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
     assert not sh("ip route; ip -6 route"), "the network namespace must be new"
-    sh(SWITCH)
+    create_switch()
     cgroup = Path(sh("findmnt -fn -t cgroup2 -o TARGET")) / CGROUP
     hosts = [SystemdHost(number + 1, tree, cgroup) for number in range(count)]
     try:

@@ -8,9 +8,11 @@ import os
 import shutil
 from pathlib import Path
 
-from docker_hosts import build_app, passed, sh, until
+from docker_hosts import build_app
 from manual import code_block
 from systemd_hosts import LIMIT_SECONDS, SHARE, SystemdHost
+from testkit.checks import passed
+from testkit.machines import sh, until
 
 DOCUMENTS = "usr/share/doc/polyfs"
 # The hosts have no registry.
@@ -141,7 +143,7 @@ def install(hosts: list[SystemdHost]) -> None:
     form_swarm(hosts)
     first.sh(f"cd /{DOCUMENTS}\n" + documented("docker.md", "Swarm"))
     for host in hosts:
-        until(f"{host.name} has a healthy agent", host.agent_is_healthy, LIMIT_SECONDS)
+        until(f"{host.name} has a healthy agent", host.agent_is_healthy, limit=LIMIT_SECONDS)
     for host in hosts:
         host.sh(documented("docker-operations.md", "The polyfs command"))
     first.sh("polyfs volume create web")

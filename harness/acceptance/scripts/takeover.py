@@ -18,9 +18,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
-from docker_hosts import ENVIRONMENT, WORK, attempt, frozen, passed, sh, until
 from takeover_engines import ENGINES, Engine
+from testkit.checks import passed
+from testkit.commands import Process, is_healthy, isolate, spawn, start
+from testkit.machines import ENVIRONMENT, WORK, attempt, sh, until
+from testkit.processes import frozen
 
 NETWORKS = {"storage": "10.77.0", "clients": "10.77.1"}
 CLIENTS = 4
@@ -55,12 +59,7 @@ class Host:
     def boot(self) -> int:
         unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
         init = "mount -t tmpfs run /run; mkdir /run/db; echo; sleep infinity & wait"
-        machine = subprocess.Popen(
-            [*unshare, "sh", "-ec", init],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-        )
-        assert machine.stdout and machine.stdout.readline(), machine.communicate()
+        machine = start(*unshare, "sh", "-ec", init, log=f"init{self.number}.log")
         pid = int(sh(f"cat /proc/{machine.pid}/task/*/children"))
         ip = f"nsenter -t {pid} -n ip"
         for name, prefix in NETWORKS.items():
@@ -168,32 +167,30 @@ def survive(
     return new
 
 
-def start_node(number: int) -> subprocess.Popen[bytes]:
+def start_node(number: int) -> Process:
     address = f"{NETWORKS['storage']}.{number}"
     command = ["polyfs", "node", "--data", f"n{number}", "--listen", address]
     command += ["--serve-waypoint"] if number == 1 else []
-    with open(f"n{number}.log", "a") as log:
-        return subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log)
+    return spawn(*command, log=f"n{number}.log", env=ENVIRONMENT)
 
 
-def start_cluster(binary: str) -> list[subprocess.Popen[bytes]]:
-    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
+def start_cluster(binary: str) -> list[Process]:
+    isolate()
     storage = NETWORKS["storage"]
     ENVIRONMENT["PATH"] = f"{WORK}/bin:{ENVIRONMENT['PATH']}"
     ENVIRONMENT["POLYFS_WAYPOINT"] = f"{storage}.1"
     ENVIRONMENT["POLYFS_SECRET_FILE"] = f"{WORK}/secret"
     sh(f"""mkdir bin; ln -s '{binary}' bin/polyfs; umask 077; polyfs secret new >secret
-        ip link set lo up; ip link add nowhere type bridge""")
+        ip link add nowhere type bridge""")
     for name, prefix in NETWORKS.items():
         sh(f"""ip link add {name} address 02:00:00:77:00:01 up type bridge
             for it in 1 2 3; do ip address add {prefix}.$it/24 dev {name}; done""")
     nodes = [start_node(number) for number in (1, 2, 3)]
 
-    def is_healthy() -> bool:
-        status = json.loads(attempt("polyfs status --json").stdout or "{}")
-        return status.get("health") == "ok" and len(status["nodes"]) == 3
+    def status() -> Any:
+        return json.loads(attempt("polyfs status --json").stdout or "{}")
 
-    until("the cluster is up", is_healthy)
+    until("the cluster is up", lambda: is_healthy(status(), 3))
     return nodes
 
 

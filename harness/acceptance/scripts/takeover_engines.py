@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from docker_hosts import sh, until
 from sqlite_server import PORT
+from testkit.machines import sh, until
 
 CACHE = os.environ.get("POLYFS_CACHE", "/var/tmp/polyfs-tools")
 # Returns whether the server has acknowledged the commit. It may raise OSError instead.

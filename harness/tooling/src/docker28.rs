@@ -9,7 +9,7 @@ use polyfs_processes as process;
 use crate::install;
 use crate::workspace::Workspace;
 
-/// Tells `docker_hosts.py` where that engine is.
+/// Tells `testkit/machines.py` where that engine is.
 pub const VARIABLE: &str = "POLYFS_DOCKER_ROOT";
 const LIMIT: Duration = Duration::from_secs(1200);
 

@@ -3,15 +3,21 @@
 import fcntl
 import os
 import struct
-import subprocess
-import time
 from pathlib import Path
 
+from .checks import Poller
+from .commands import run
+
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
+until = Poller(120, 0.2)
 
 
-def run(*words: str | Path) -> str:
-    return subprocess.check_output(words, text=True)
+def cut_off(point: Path) -> None:
+    """From now on nothing reaches the device of the filesystem mounted there, not even the journal."""
+    descriptor = os.open(point, os.O_RDONLY)
+    assert os.fstat(descriptor).st_dev != point.parent.stat().st_dev
+    fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
+    os.close(descriptor)
 
 
 class Disk:
@@ -25,17 +31,10 @@ class Disk:
         run("mount", "-o", "loop,noinit_itable", self.image, self.point)
 
     def fail(self) -> None:
-        """From now on nothing reaches the device, not even the journal."""
-        descriptor = os.open(self.point, os.O_RDONLY)
-        assert os.fstat(descriptor).st_dev != self.image.stat().st_dev
-        fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
-        os.close(descriptor)
+        cut_off(self.point)
 
     def recover(self) -> None:
         """Mounts what the device has. The host's processes must have been killed."""
         run("umount", "--lazy", self.point)
-        deadline = time.monotonic() + 120
-        while run("losetup", "--associated", self.image):
-            assert time.monotonic() < deadline, f"{self.image} is still in use"
-            time.sleep(0.2)
+        until(f"{self.image} is free", lambda: not run("losetup", "--associated", self.image))
         self.mount()
