@@ -2,7 +2,7 @@
 
 Usage: backup_bench.py BINARY TOOLS all|counts DATABASE_MIB FILES...
 
-It runs like mirrors.py. With `counts`, the times are printed but not checked.
+It runs as testkit/cluster.py describes. With `counts`, the times are printed but not checked.
 POLYFS_BACKUP_BENCH="16 100 200" replaces the sizes. A missed target or a failed step
 fails the run only at its end.
 """
@@ -19,8 +19,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from backups import KEY, MIB, Cluster, main
-from mirrors import BINARY, CASE, SIZES, TOOLS, passed, run
+from backups import KEY, MIB
+from testkit.checks import passed
+from testkit.cluster import BINARY, CASE, SIZES, TOOLS, Cluster, main, run
 
 DATABASE_MIB, *FILES = map(int, os.getenv("POLYFS_BACKUP_BENCH", "").split() or SIZES)
 PAGE = 8192
@@ -197,4 +198,4 @@ def benchmark() -> None:
 
 
 if __name__ == "__main__":
-    main(benchmark)
+    main(**{CASE: benchmark})

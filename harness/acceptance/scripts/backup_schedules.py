@@ -15,20 +15,19 @@ from typing import Any
 from backups import (
     KEY,
     MIB,
-    Cluster,
     assert_equal,
     backup,
     kill_when,
     last_backups,
     listing,
-    main,
     overwrite,
     refused,
     snapshots,
     volumes,
 )
-from mirror_targets import until
-from mirrors import CASE, passed, run, spawn, stop
+from testkit.checks import passed
+from testkit.cluster import Cluster, main, run, spawn, until
+from testkit.commands import stop
 
 VOLUMES = {
     "db": "--exclusive --uid 999 --gid 998 --mode 700",
@@ -213,13 +212,8 @@ def check_schedule() -> None:
 
 def forget(target: str) -> None:
     """Waits for the session of a killed backup to expire."""
-    until("forget", lambda: spawn(f"backup forget default {target}").wait() == 0, 1)
+    until("forget", lambda: spawn(f"backup forget default {target}").wait() == 0, pause=1)
 
 
 if __name__ == "__main__":
-    CASES = {
-        "disaster": check_disaster,
-        "obstacles": check_obstacles,
-        "schedule": check_schedule,
-    }
-    main(CASES[CASE])
+    main(check_disaster, check_obstacles, check_schedule)

@@ -1,6 +1,6 @@
 """Tests `polyfs backup`: backups.py BINARY TOOLS CASE [BACKUPS].
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import itertools
@@ -17,19 +17,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from mirror_targets import Bucket, Tree, sftp, sh, until
-from mirrors import (
+from mirror_targets import Bucket, sftp
+from testkit.checks import passed
+from testkit.cluster import (
     BINARY,
-    CASE,
     SIZES,
     TOOLS,
-    Process,
-    passed,
-    reset_environment,
+    Cluster,
+    main,
+    polyfs,
     run,
     spawn,
-    stop,
+    until,
 )
+from testkit.commands import kill, sh, stop
+from testkit.trees import Tree
 
 KEY = "--passphrase-file passphrase"
 MIB = 1 << 20
@@ -118,56 +120,6 @@ def sealable_bytes(size: int) -> bytes:
     return random.randbytes(size).replace(b"\0", b"\1")
 
 
-class Cluster:
-    """The nodes and mounts around the waypoint at 127.0.`net`.1."""
-
-    def __init__(self, net: int, size: int = 1, flags: str = "") -> None:
-        self.net, self.flags, self.waypoint = net, flags, f"127.0.{net}.1"
-        self.mounts: dict[str, Process] = {}
-        self.others = [spawn(f"waypoint --listen {self.waypoint}")]
-        self.use()
-        self.nodes = [self.start_node(number) for number in range(size)]
-        self.wait(lambda it: len(it["nodes"]) == size)
-        if size > 1:
-            self.wait(lambda it: it["health"] == "ok")
-
-    def use(self) -> None:
-        os.environ["POLYFS_WAYPOINT"] = self.waypoint
-
-    def start_node(self, number: int) -> Process:
-        data, address = f"c{self.net}/n{number}", f"127.0.{self.net}.{number + 2}"
-        return spawn(f"node --data {data} --listen {address} {self.flags}")
-
-    def wait(self, condition: Callable[[Any], object]) -> None:
-        def holds() -> object:
-            command = [BINARY, "status", "--json"]
-            done = subprocess.run(command, capture_output=True, check=False)
-            return done.returncode == 0 and condition(json.loads(done.stdout))
-
-        until("the cluster's status", holds, 0.5)
-
-    def mount(self, volume: str) -> Tree:
-        tree = Tree(f"mnt/{volume}")
-        self.mounts[volume] = spawn(f"mount {tree.root} --volume {volume}")
-        until("a mount", tree.root.is_mount, 0.05)
-        return tree
-
-    def create(self, volume: str, flags: str = "") -> Tree:
-        run(f"volume create {volume} {flags}")
-        return self.mount(volume)
-
-    def unmount(self, volume: str) -> None:
-        stop(self.mounts.pop(volume))
-
-    def destroy(self) -> None:
-        for volume in list(self.mounts):
-            self.unmount(volume)
-        for process in self.nodes + self.others:
-            process.kill()
-            process.wait()
-        shutil.rmtree(f"c{self.net}")
-
-
 def backup(words: str) -> Any:
     return json.loads(run(f"backup {words} {KEY} --json"))
 
@@ -215,7 +167,7 @@ def last_backups() -> Any:
 
 def kill_when(words: str, condition: Callable[[], object]) -> None:
     process = spawn(f"backup {words} {KEY}")
-    until(words, lambda: condition() or process.poll() is not None, 0.005)
+    until(words, lambda: condition() or process.poll() is not None, pause=0.005)
     process.send_signal(signal.SIGKILL)
     assert process.wait() == -signal.SIGKILL, f"{words} ended too soon"
 
@@ -353,7 +305,7 @@ def check_kills_and_schedule(cluster: Cluster) -> None:
     assert not os.listdir(target.root / "excluded"), "the schedule does not prune"
     assert backup("verify large")["done"]
     forget = [BINARY, "backup", "forget", "large", state["target"]]
-    until("forget", lambda: subprocess.run(forget, check=False).returncode == 0, 1)
+    until("forget", lambda: subprocess.run(forget, check=False).returncode == 0, pause=1)
     assert not snapshots("large") and len(last_backups()) == 1
     passed("a schedule makes and expires backups")
 
@@ -465,10 +417,7 @@ def check_recovery() -> None:
 
     def find_loss() -> tuple[tuple[int, int], list[str]] | None:
         for pair in itertools.combinations(range(3), 2):
-            command = [BINARY, *words.split(), *(f"c1/n{it}" for it in pair)]
-            done = subprocess.run(
-                [*command, "--dry-run"], capture_output=True, text=True, check=False
-            )
+            done = polyfs(f"{words} c1/n{pair[0]} c1/n{pair[1]} --dry-run", None)
             report = (done.stdout + done.stderr).partition("lose part of their")[2]
             if lost := re.findall(
                 r"^  /(f\d+)$", report.split("\n\n")[0], re.MULTILINE
@@ -479,9 +428,7 @@ def check_recovery() -> None:
     for _ in range(20):
         cluster.wait(lambda it: it["health"] == "ok" and not it["moves"])
         time.sleep(3)
-        for node in cluster.nodes:
-            node.kill()
-            node.wait()
+        kill(*cluster.nodes)
         if loss := find_loss():
             break
         cluster.nodes = [cluster.start_node(number) for number in range(3)]
@@ -549,24 +496,5 @@ def check_postgres(count: int) -> None:
     passed("the passphrase changes on each target")
 
 
-def main(case: Callable[[], None]) -> None:
-    assert os.getpid() == 1, "run this in new namespaces"
-    reset_environment(POLYFS_STATE_DIR="state")
-    os.umask(0o022)
-    sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
-    Path("passphrase").write_text("open sesame\n")
-    try:
-        case()
-    except Exception:
-        sh("tail -n 12 server.log log")
-        raise
-
-
 if __name__ == "__main__":
-    CASES = {
-        "tree": check_tree,
-        "faults": check_faults,
-        "recovery": check_recovery,
-        "postgres": lambda: check_postgres(int(SIZES[0])),
-    }
-    main(CASES[CASE])
+    main(check_tree, check_faults, check_recovery, postgres=lambda: check_postgres(int(SIZES[0])))

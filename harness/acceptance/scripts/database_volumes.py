@@ -1,6 +1,6 @@
 """Tests `--for database` and a volume's timeout: database_volumes.py BINARY TOOLS CASE.
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import contextlib
@@ -17,9 +17,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from backups import Cluster, backup, main
-from mirror_targets import sh, until
-from mirrors import BINARY, CASE, Process, passed, run, spawn
+from backups import backup
+from testkit.checks import passed
+from testkit.cluster import Cluster, main, mount_at, run, spawn
+from testkit.commands import Process, sh
+from testkit.processes import paused
 
 DATABASE = True, True, "never"
 CONTAINER = ["unshare", "--pid", "--fork", "--mount-proc", "--propagation=unchanged"]
@@ -34,23 +36,11 @@ def options(words: str) -> Any:
     return it["exclusive"], bool(it["policy"] and it["policy"]["local"]), it["timeout"]
 
 
-def mount(point: str, flags: str, wrapper: list[str] | None = None) -> Process:
-    Path(point).mkdir(parents=True)
-    with open("log", "a") as log:
-        command = [*(wrapper or []), BINARY, "mount", point, *flags.split()]
-        process = Process(command, stdout=log, stderr=log, text=True)
-    until("a mount", Path(point).is_mount, 0.05)
-    return process
-
-
 @contextlib.contextmanager
 def outage(cluster: Cluster) -> Iterator[None]:
-    cluster.nodes[0].send_signal(signal.SIGSTOP)
-    try:
+    with paused(cluster.nodes[0].pid):
         time.sleep(LEASE_SECONDS)
         yield
-    finally:
-        cluster.nodes[0].send_signal(signal.SIGCONT)
 
 
 def check_commands() -> None:
@@ -90,8 +80,8 @@ def check_copies() -> None:
 
 def check_precedence(cluster: Cluster) -> None:
     run("volume create web --timeout never")
-    mount("mnt/following", "--volume web")
-    mount("mnt/own", "--volume web --timeout never")
+    mount_at("mnt/following", "--volume web")
+    mount_at("mnt/own", "--volume web --timeout never")
     run("volume set web --timeout 2s")
     with ThreadPoolExecutor() as pool, outage(cluster):
         own = pool.submit(os.path.exists, "mnt/own/missing")
@@ -148,8 +138,8 @@ def check_signals() -> None:
     sh("mkdir mnt; mount --bind mnt mnt; mount --make-shared mnt")
     for name in "db", "blind":
         run(f"volume create {name} --for database")
-    mount("mnt/db", "--volume db")
-    mount("mnt/blind", "--volume blind", CONTAINER)
+    mount_at("mnt/db", "--volume db")
+    mount_at("mnt/blind", "--volume blind", CONTAINER)
     seen = [("mnt/db", []), ("mnt/db", CONTAINER)]
     places = [*seen, ("mnt/blind", [])]
     survivors = [Caller(call, *place) for place in places for call in FILE_CALLS]
@@ -186,7 +176,7 @@ def check_shutdown() -> None:
     cluster, mounts, callers = Cluster(0), [], []
     for name in "unit", "fstab":
         run(f"volume create {name} --for database")
-        mounts.append(mount(f"mnt/{name}", f"--volume {name}"))
+        mounts.append(mount_at(f"mnt/{name}", f"--volume {name}"))
         callers.append(Caller("fdatasync", f"mnt/{name}", []))
         callers[-1].expect("ready")
     unsaved = os.open("mnt/unit/unsaved", os.O_WRONLY | os.O_CREAT)
@@ -208,9 +198,4 @@ def check_shutdown() -> None:
 
 
 if __name__ == "__main__":
-    CASES = {
-        "options": check_options,
-        "signals": check_signals,
-        "shutdown": check_shutdown,
-    }
-    main(CASES[CASE])
+    main(check_options, check_signals, check_shutdown)

@@ -13,9 +13,10 @@ from pathlib import Path
 import mirror_targets
 from docker_hosts import Host, network
 from docker_swarm import DEPLOY, SHARED, deploy, form
-from mirror_targets import Bucket, Tree
+from mirror_targets import Bucket
 from testkit.checks import passed
 from testkit.machines import sh, until
+from testkit.trees import Tree
 
 SERVER = "10.77.0.254"
 TOOLS = Path(os.environ["POLYFS_CACHE"])

@@ -1,6 +1,6 @@
 """Tests encrypted disks: encryption.py BINARY TOOLS CASE.
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import base64
@@ -9,7 +9,6 @@ import hashlib
 import json
 import os
 import random
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -20,9 +19,12 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
-from backups import MIB, Cluster, assert_equal, listing, main, sealable_bytes
-from mirror_targets import Tree, sh, start, until
-from mirrors import BINARY, CASE, passed, run, spawn, stop
+from backups import MIB, assert_equal, listing, sealable_bytes
+from mirror_targets import start
+from testkit.checks import passed
+from testkit.cluster import BINARY, Cluster, main, polyfs, run, spawn, until
+from testkit.commands import Process, Program, kill, sh, stop
+from testkit.trees import Tree
 
 VOLUME = "secret-volume"
 SNAPSHOT = "secret-snapshot"
@@ -129,9 +131,7 @@ def run_workload(net: int, flags: str) -> None:
     run(f"snapshot create {VOLUME}@{SNAPSHOT}")
     assert "all is well" in run("fsck")
     cluster.unmount(VOLUME)
-    for node in cluster.nodes:
-        node.kill()
-        node.wait()
+    kill(*cluster.nodes)
     run(f"recover --data c{net}/n0 c{net}/n1 --yes {flags}")
     cluster.nodes = [cluster.start_node(number) for number in range(2)]
     cluster.wait(lambda it: it["regions"]["unavailable"] == 0)
@@ -172,11 +172,7 @@ def check_image() -> None:
 def assert_refused(data: str, commands: list[str], flags: str, reason: str) -> None:
     before = digests(data)
     for words in commands:
-        command = [BINARY, *f"{words} --data {data} {flags}".split()]
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=30, check=False
-        )
-        assert done.returncode == 1 and reason in done.stderr, done
+        Program(BINARY, 30)(f"{words} --data {data} {flags}", 1, reason)
     changed = before.items() ^ digests(data).items()
     assert not changed, changed
 
@@ -195,8 +191,7 @@ def check_keys() -> None:
     expected = listing(tree.root)
     cluster.unmount("default")
     # The log must be replayed after this, which a start without the key must not try.
-    cluster.nodes[0].kill()
-    cluster.nodes[0].wait()
+    kill(cluster.nodes[0])
     assert_refused(data, servers + tools, "", MISSING_KEY)
     assert_refused(data, servers + tools, new, WRONG_KEY)
     passed("a missing or wrong key stops nodes and offline tools, and changes nothing")
@@ -232,10 +227,7 @@ def check_keys() -> None:
 
 
 def doctor_codes() -> set[str | None]:
-    done = subprocess.run(
-        [BINARY, "doctor", "--json"], capture_output=True, check=False
-    )
-    return {it["code"] for it in json.loads(done.stdout)["checks"]}
+    return {it["code"] for it in polyfs.json("doctor")["checks"]}
 
 
 def write_until(done: threading.Event, tree: Tree) -> int:
@@ -314,11 +306,11 @@ def check_conversion() -> None:
     passed(f"the cluster is converted, and {count} files were written without an error")
 
 
-def unlock(volume: Tree, name: str) -> tuple[Tree, subprocess.Popen[bytes]]:
+def unlock(volume: Tree, name: str) -> tuple[Tree, Process]:
     view = Tree(name)
     words = "gocryptfs -q -fg -passfile passphrase"
     process = start(*words.split(), volume.root / "vault", view.root)
-    until("gocryptfs", view.root.is_mount, 0.05)
+    until("gocryptfs", view.root.is_mount, pause=0.05)
     return view, process
 
 
@@ -339,9 +331,7 @@ def check_gocryptfs() -> None:
     words = f"mount {second.root} --volume private"
     run(words, 1, "exclusive")
     successor = spawn(f"{words} --wait 1min")
-    for holder in cluster.mounts.pop("private"), gocryptfs:
-        holder.kill()
-        holder.wait()
+    kill(cluster.mounts.pop("private"), gocryptfs)
     until("the takeover", second.root.is_mount)
     view, gocryptfs = unlock(second, "second-view")
     assert_equal(expected, view.root)
@@ -380,11 +370,4 @@ def check_volume() -> None:
 
 
 if __name__ == "__main__":
-    CASES = {
-        "image": check_image,
-        "keys": check_keys,
-        "conversion": check_conversion,
-        "volume": check_volume,
-        "gocryptfs": check_gocryptfs,
-    }
-    main(CASES[CASE])
+    main(check_image, check_keys, check_conversion, check_volume, check_gocryptfs)

@@ -1,5 +1,5 @@
 """Tests `polyfs mirror` on what only real filesystems show: mount points, ACLs, holes,
-quotas and case. It takes the arguments and the namespaces of mirrors.py."""
+quotas and case. It runs as testkit/cluster.py describes."""
 
 import os
 import random
@@ -8,9 +8,12 @@ import threading
 import time
 from pathlib import Path
 
-import mirrors
-from mirror_targets import CONTROL, Tree, sftp, sh, until
-from mirrors import command, create, once, passed, run, same, spawn, stop
+from mirror_targets import sftp
+from mirrors import command, create, mount, once, same
+from testkit.checks import passed
+from testkit.cluster import TOOLS, Cluster, main, run, spawn, until
+from testkit.commands import sh, stop
+from testkit.trees import CONTROL, Tree
 
 MIB = 1 << 20
 
@@ -96,13 +99,13 @@ def space(name: str, server: Tree) -> None:
     run(f"volume create {name}-restored --size 10M")
     os.mkfifo(target.root / "fifo")
     run(f"mirror {name}-restored {target.url} --restore", 1, "skipped: fifo")
-    same(volume.files(), mirrors.mount(f"{name}-restored").files())
+    same(volume.files(), mount(f"{name}-restored").files())
     passed("a sparse file fits its quota again, and an omission fails a restore")
 
 
 def quota() -> None:
     run("volume create limited --size 12M")
-    volume, target = mirrors.mount("limited"), Tree("limited")
+    volume, target = mount("limited"), Tree("limited")
     for day in range(4):
         sh(f"rm -f {target.root}/dump-*")
         target.put(f"dump-{day}", random.randbytes(4 * MIB))
@@ -153,10 +156,10 @@ def exfat() -> None:
 
 
 def filesystems() -> None:
-    mirrors.cluster(1)
+    Cluster(0)
     for name, server in {
         "local": Tree("local"),
-        "ssh": sftp(Path(mirrors.TOOLS)),
+        "ssh": sftp(Path(TOOLS)),
     }.items():
         volume, target = create(name), below(server, "plain")
         for check in backup, mount_points, permissions, growing_log:
@@ -167,4 +170,4 @@ def filesystems() -> None:
 
 
 if __name__ == "__main__":
-    mirrors.main(filesystems)
+    main(filesystems)

@@ -1,27 +1,18 @@
 """Tests mirrors on a second server of each protocol.
 
-Usage: mirror_servers.py BINARY TOOLS CASE. It runs like mirrors.py.
+Usage: mirror_servers.py BINARY TOOLS CASE. It runs as testkit/cluster.py describes.
 """
 
 import json
-import os
 import random
 from pathlib import Path
 
-from mirror_targets import CONTROL, CephBucket, Tree, pure_ftpd, rclone, sh
-from mirrors import (
-    CASE,
-    TOOLS,
-    cluster,
-    command,
-    create,
-    mount,
-    once,
-    passed,
-    reset_environment,
-    run,
-    same,
-)
+from mirror_targets import CephBucket, pure_ftpd, rclone
+from mirrors import command, create, mount, once, same
+from testkit.checks import passed
+from testkit.cluster import CASE, TOOLS, Cluster, main, run
+from testkit.commands import sh
+from testkit.trees import CONTROL, Tree
 
 LISTING_LIMIT = 30
 
@@ -114,19 +105,11 @@ def check_ceph(volume: Tree) -> None:
     passed("files are replaced and deleted under Object Lock")
 
 
-def main() -> None:
-    assert os.getpid() == 1, "run this in new namespaces"
-    reset_environment(POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
-    os.umask(0o022)
-    sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
+def check_server() -> None:
     cases = {"pure-ftpd": check_pure_ftpd, "rclone": check_rclone, "ceph": check_ceph}
-    try:
-        cluster(1)
-        cases[CASE](create("source"))
-    except Exception:
-        sh("tail -n 12 server.log log")
-        raise
+    Cluster(0)
+    cases[CASE](create("source"))
 
 
 if __name__ == "__main__":
-    main()
+    main(**{CASE: check_server})

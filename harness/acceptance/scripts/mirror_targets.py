@@ -9,7 +9,6 @@ import http.client
 import json
 import os
 import socket
-import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -17,81 +16,18 @@ from pathlib import Path
 from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
 
-CONTROL = ".polyfs-mirror"
+from testkit.checks import Poller
+from testkit.commands import Process, sh, spawn
+from testkit.trees import Tree
+
 SSH_COMMAND = (
     "ssh -F none -i user -oIdentityAgent=none -oUserKnownHostsFile=known_hosts"
 )
+until = Poller(120, 0.2, ignores=(FileNotFoundError, ConnectionError))
 
 
-def sh(script: str) -> None:
-    subprocess.check_call(["bash", "-euc", script])
-
-
-def until(what: str, condition: Callable[[], object], pause: float = 0.2) -> None:
-    deadline = time.monotonic() + 120
-    while True:
-        with contextlib.suppress(FileNotFoundError, ConnectionError):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(pause)
-
-
-class Tree:
-    """The regular files below a directory."""
-
-    def __init__(self, path: str) -> None:
-        self.root = Path(path).absolute()
-        self.root.mkdir(parents=True, exist_ok=True)
-        self.url = str(self.root)
-
-    def names(self) -> Iterator[str]:
-        for parent, _, names in os.walk(self.root):
-            paths = (Path(parent, name) for name in names)
-            files = (it for it in paths if it.is_file() and not it.is_symlink())
-            yield from (str(it.relative_to(self.root)) for it in files)
-
-    def get(self, name: str) -> bytes:
-        return (self.root / name).read_bytes()
-
-    def put(self, name: str, content: bytes) -> None:
-        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
-        (self.root / name).write_bytes(content)
-
-    def delete(self, name: str) -> None:
-        (self.root / name).unlink()
-
-    def stored_bytes(self) -> int:
-        return sum((self.root / name).stat().st_size for name in Tree.names(self))
-
-    def staged_bytes(self) -> int:
-        """Grows with an unfinished transfer, and is quick to measure."""
-        return Tree(f"{self.root}/{CONTROL}").stored_bytes()
-
-    def files(self) -> dict[str, bytes]:
-        return {it: self.get(it) for it in self.names() if not it.startswith(CONTROL)}
-
-    @contextlib.contextmanager
-    def unmounted(self) -> Iterator[None]:
-        """Leaves an empty directory in the tree's place, which must stay empty."""
-        moved = self.root.rename(self.root.with_name("moved"))
-        self.root.mkdir()
-        self.root.chmod(0o777)
-        yield
-        self.root.rmdir()
-        moved.rename(self.root)
-
-    @contextlib.contextmanager
-    def unlistable(self) -> Iterator[None]:
-        """Denies the server's user access."""
-        self.root.chmod(0o311)
-        yield
-        self.root.chmod(0o755)
-
-
-def start(*command: str | Path) -> subprocess.Popen[bytes]:
-    with open("server.log", "a") as log:
-        return subprocess.Popen(command, stdout=log, stderr=log)
+def start(*command: str | Path) -> Process:
+    return spawn(*command, log="server.log")
 
 
 def serve(port: int, *command: str | Path) -> None:

@@ -1,7 +1,6 @@
 """Tests `polyfs mirror`: mirrors.py BINARY TOOLS CASE [FILES...].
 
-Runs in an empty directory, as the first process of new PID, mount and network
-namespaces, so its processes and mounts end with it. Prints a line per check.
+It runs as testkit/cluster.py describes.
 """
 
 import json
@@ -11,19 +10,29 @@ import re
 import signal
 import statistics
 import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from mirror_targets import CONTROL, TARGETS, Bucket, Tree, sh, until
+from mirror_targets import TARGETS, Bucket
+from testkit.checks import passed
+from testkit.cluster import (
+    BINARY,
+    CASE,
+    SIZES,
+    TOOLS,
+    Cluster,
+    main,
+    mount_at,
+    run,
+    spawn,
+    until,
+)
+from testkit.commands import Process, kill, sh, stop
+from testkit.trees import CONTROL, Tree
 
-BINARY, TOOLS, CASE, *SIZES = sys.argv[1:]
-STARTED = time.monotonic()
-Process = subprocess.Popen[str]
 # Each name, and how reports show it.
 ODD_NAMES = {
     "new\nline": r"new\nline",
@@ -33,47 +42,9 @@ ODD_NAMES = {
 } | {it: it for it in ["Aa", "aA", "-l", " a ", "é", "a%2F", "*?[#+", "..\\x", "..."]}
 
 
-def passed(check: str) -> None:
-    print(f"ok {check} ({time.monotonic() - STARTED:.0f} s)", flush=True)
-
-
-def run(words: str, code: int = 0, says: str = "") -> str:
-    done = subprocess.run(
-        [BINARY, *words.split()], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == code and says in done.stderr, done
-    assert "test-password" not in done.stdout + done.stderr, done
-    return done.stdout
-
-
-def spawn(words: str) -> Process:
-    with open("log", "a") as log:
-        return Process([BINARY, *words.split()], stdout=log, stderr=log, text=True)
-
-
-def stop(process: Process) -> None:
-    process.terminate()
-    assert process.wait(60) == 0
-
-
-def cluster(size: int) -> list[Process]:
-    spawn("waypoint --listen 127.0.0.1")
-    nodes = [spawn(f"node --data n{i} --listen 127.0.1.{i + 1}") for i in range(size)]
-
-    def is_ready() -> bool:
-        command = [BINARY, "status", "--json"]
-        done = subprocess.run(command, capture_output=True, check=False)
-        is_replicated = size == 1 or json.loads(done.stdout)["health"] == "ok"
-        return done.returncode == 0 and is_replicated
-
-    until("a cluster", is_ready)
-    return nodes
-
-
 def mount(volume: str) -> Tree:
     tree = Tree(f"mnt/{volume}")
-    spawn(f"mount {tree.root} --volume {volume}")
-    until("a mount", tree.root.is_mount, 0.05)
+    mount_at(tree.root, f"--volume {volume}")
     return tree
 
 
@@ -112,7 +83,7 @@ def arrives(source: Tree, destination: Tree, name: str) -> float:
     content = random.randbytes(10_000)
     source.put(name, content)
     saved = time.monotonic()
-    until(f"{name} arrives", lambda: destination.get(name) == content, 0.02)
+    until(f"{name} arrives", lambda: destination.get(name) == content, pause=0.02)
     return time.monotonic() - saved
 
 
@@ -132,9 +103,8 @@ def kill_after(volume: Tree, target: Tree, files: int, size: int = 0) -> None:
             return target.staged_bytes() >= size
         return len(list(target.names())) >= files
 
-    until("a transfer", has_enough, 0)
-    runner.kill()
-    runner.wait()
+    until("a transfer", has_enough, pause=0)
+    kill(runner)
 
 
 def first_copy(volume: Tree, target: Tree, kills: list[int]) -> None:
@@ -174,7 +144,7 @@ def replace_directories(volume: Tree, target: Tree, sizes: list[int]) -> None:
         volume.put(f"was{size}", random.randbytes(size))
     if isinstance(target, Bucket):
         words = [BINARY, *command(volume, target).split(), "--once"]
-        until("free names", lambda: subprocess.call(words) == 0, 3)
+        until("free names", lambda: subprocess.call(words) == 0, pause=3)
         target.await_cleanup()
     else:
         once(volume, target)
@@ -274,7 +244,7 @@ def restore(volume: Tree, target: Tree) -> None:
 def tour() -> None:
     with ThreadPoolExecutor() as pool:
         server = pool.submit(TARGETS[CASE], Path(TOOLS))
-        cluster(1)
+        Cluster(0)
         volume = create("source", "deferred" if CASE == "sftp" else "durable")
         populate(volume, 60)
         target = server.result()
@@ -292,7 +262,7 @@ def tour() -> None:
 
 
 def lock() -> None:
-    (node,) = cluster(1)
+    (node,) = Cluster(0).nodes
     volume, target = mount("default"), Tree("copy")
     words = command(volume, target) + " --two-way"
     first = spawn(words)
@@ -313,7 +283,7 @@ def lock() -> None:
     passed("the runner continues after an outage")
 
     first.send_signal(signal.SIGSTOP)
-    until("an expired lock", lambda: status()["state"] == "unreachable", 1)
+    until("an expired lock", lambda: status()["state"] == "unreachable", pause=1)
     assert status()["lag_seconds"] >= 9
     second = spawn(words + " --state-dir other")
     arrives(volume, target, "b")
@@ -401,7 +371,7 @@ def one_instant(volume: Tree, target: Tree) -> None:
 
 
 def guards() -> None:
-    cluster(1)
+    Cluster(0)
     volume, target = mount("default"), Tree("copy")
     words = command(volume, target)
     run("mirror absent copy", 1, "no volume absent")
@@ -444,7 +414,7 @@ def guards() -> None:
 
 
 def large() -> None:
-    cluster(3)
+    Cluster(0, 3)
     volume, count = create("source", "deferred"), int(SIZES[0])
     populate(volume, count)
     targets = [start(Path(TOOLS)) for start in TARGETS.values()]
@@ -467,7 +437,7 @@ def large() -> None:
 
 
 def cleanup() -> None:
-    cluster(1)
+    Cluster(0)
     replace_directories(mount("default"), Bucket(Path(TOOLS)), [10, 9 << 20])
 
 
@@ -507,33 +477,11 @@ def measure(count: int) -> bool:
 
 
 def benchmark() -> None:
-    cluster(3)
+    Cluster(0, 3)
     missed = [size for size in SIZES if not measure(int(size))]
     assert not missed, f"a target is missed at {missed} files"
     passed("all targets are met")
 
 
-def reset_environment(**variables: str) -> None:
-    """Drops the user's credentials for mirror targets, among other things."""
-    names = "PATH", "POLYFS_NO_SECRET", "POLYFS_WAYPOINT_STATE"
-    kept = {it: os.environ[it] for it in names if it in os.environ}
-    os.environ.clear()
-    os.environ.update(kept, **variables)
-
-
-def main(*more: Callable[[], None]) -> None:
-    assert os.getpid() == 1, "run this in new namespaces"
-    reset_environment(POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
-    os.umask(0o022)
-    sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
-    cases = {it.__name__: it for it in (lock, guards, large, cleanup, benchmark)}
-    cases |= {it.__name__: it for it in more}
-    try:
-        (dict.fromkeys(TARGETS, tour) | cases)[CASE]()
-    except Exception:
-        sh("tail -n 12 server.log log")
-        raise
-
-
 if __name__ == "__main__":
-    main()
+    main(lock, guards, large, cleanup, benchmark, **dict.fromkeys(TARGETS, tour))

@@ -1,6 +1,6 @@
 """Tests inotify events for other mounts' changes: notifications.py BINARY TOOLS CASE.
 
-It runs like mirrors.py. Programs watch the mount `a`, and changes go through `b`.
+It runs as testkit/cluster.py describes. Programs watch the mount `a`, and changes go through `b`.
 The case `mounted` uses existing mounts of those names.
 """
 
@@ -22,9 +22,20 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from backups import Cluster, main
-from mirror_targets import sh, until
-from mirrors import CASE, SIZES, TOOLS, Process, passed, run, spawn, stop
+from mirror_targets import start
+from testkit.checks import passed
+from testkit.cluster import (
+    CASE,
+    SIZES,
+    TOOLS,
+    Cluster,
+    main,
+    mount_at,
+    run,
+    until,
+)
+from testkit.commands import Process, sh, stop
+from testkit.processes import worker
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 KINDS = {
@@ -87,13 +98,6 @@ class Watcher:
         os.close(self.fd)
 
 
-def mount(path: str, flags: str = "") -> Process:
-    os.makedirs(path, exist_ok=True)
-    process = spawn(f"mount {path} {flags}")
-    until(f"the mount {path}", Path(path).is_mount, 0.05)
-    return process
-
-
 def await_events(path: str, writable: str) -> None:
     """Waits until a mount follows the volume."""
     watcher = Watcher(path, ".")
@@ -105,16 +109,6 @@ def await_events(path: str, writable: str) -> None:
     until("a first event", has_event)
     watcher.expect(f"mkdir {writable}/end; rmdir {writable}/end", "delete end")
     watcher.close()
-
-
-def worker(keeper: Process) -> int:
-    command = ["pgrep", "-P", str(keeper.pid), "polyfs-worker"]
-    while True:
-        found = subprocess.run(command, capture_output=True, check=False).stdout
-        if len(found.split()) == 1:
-            return int(found)
-        assert keeper.poll() is None
-        time.sleep(0.05)
 
 
 def check_kinds() -> None:
@@ -184,7 +178,7 @@ def check_scopes() -> None:
     sh("mkdir b/inside b/private")
     Path("token").write_text(run("token create data"))
     secret = os.environ.pop("POLYFS_SECRET_FILE")
-    scoped = mount("c", "--token-file token --subdir inside")
+    scoped = mount_at("c", "--token-file token --subdir inside")
     os.environ["POLYFS_SECRET_FILE"] = secret
     await_events("c", "b/inside")
     script = "echo 1 >b/private/hidden; mv b/private/hidden b/inside/shown"
@@ -195,7 +189,7 @@ def check_scopes() -> None:
     run("mount c --volume data --notify --read-only", 2, "--notify")
     run("volume set data --notify=false")
     assert not json.loads(run("volume show data --json"))["volume"]["notify"]
-    plain, forced = mount("c", "--volume data"), mount("f", "--volume data --notify")
+    plain, forced = mount_at("c", "--volume data"), mount_at("f", "--volume data --notify")
     watcher = Watcher("c", ".")
     await_events("f", "b")
     assert not watcher.read(1)
@@ -212,8 +206,8 @@ def check_events() -> None:
     os.environ["POLYFS_SECRET_FILE"] = "secret"
     Cluster(1)
     run("volume create data")
-    mount("a", "--volume data")
-    mount("b", "--volume data")
+    mount_at("a", "--volume data")
+    mount_at("b", "--volume data")
     await_events("a", "b")
     check_kinds()
     print(f"figure median delay {statistics.median(DELAYS):.2f} s")
@@ -237,9 +231,9 @@ def is_quiet() -> bool:
 def check_idle() -> None:
     Cluster(1, flags="--http 127.0.1.2:7780")
     run("volume create data --metadata deferred")
-    mount("b", "--volume data")
+    mount_at("b", "--volume data")
     sh("mkdir -p b/build b/x/y; cd b; touch x/y/old; cd build; touch $(seq 300); sync .")
-    keeper = mount("a", "--volume data")
+    keeper = mount_at("a", "--volume data")
     watcher, watched_at = Watcher("a", "build", "x/y"), time.monotonic()
     with open("b/x/y/old", "a") as file:
         print("line", file=file, flush=True)
@@ -258,21 +252,21 @@ def check_idle() -> None:
     passed("its events leave another mount its directory leases")
 
     def has_thread() -> bool:
-        command = ["ps", "-Lo", "comm=", str(worker(keeper))]
+        command = ["ps", "-Lo", "comm=", str(worker(keeper.pid))]
         return "polyfs-events" in subprocess.check_output(command, text=True)
 
     until("the end of the thread", lambda: not has_thread())
     run("reload a")
     watcher.expect("echo 2 >>b/x/y/old", "modify x/y/old", "close x/y/old")
-    os.kill(worker(keeper), signal.SIGKILL)
+    os.kill(worker(keeper.pid), signal.SIGKILL)
     watcher.expect("sleep 1; chmod 600 b/x/y/old", "attrib x/y/old")
     passed("a new worker finds the watched directories")
 
 
 def check_failover() -> None:
     cluster = Cluster(1, 3)
-    mount("a")
-    mount("b")
+    mount_at("a")
+    mount_at("b")
     watcher = Watcher("a", ".")
     for number, node in enumerate(cluster.nodes):
         # Its connections stay open, so only the next leader can wake the mount.
@@ -317,14 +311,14 @@ def partition(_: Process) -> None:
 
 
 def pause(keeper: Process) -> None:
-    pid = worker(keeper)
+    pid = worker(keeper.pid)
     os.kill(pid, signal.SIGSTOP)
     time.sleep(2)
     os.kill(pid, signal.SIGCONT)
 
 
 FAULTS: list[Callable[[Process], object]] = [
-    lambda keeper: os.kill(worker(keeper), signal.SIGKILL),
+    lambda keeper: os.kill(worker(keeper.pid), signal.SIGKILL),
     lambda _: run("reload a"),
     pause,
     partition,
@@ -338,10 +332,10 @@ def check_faults() -> None:
     Cluster(1)
     # The group identifies the packets of the watching mount.
     sh("iptables -t mangle -A OUTPUT -m owner --gid-owner 4242 -j MARK --set-mark 1")
-    mount("b")
+    mount_at("b")
     sh("mkdir b/d b/e; echo 1 >b/steady")
     os.setgid(4242)
-    keeper = mount("a")
+    keeper = mount_at("a")
     os.setgid(0)
     await_events("a", "b")
     names = [f"{directory}/{number}" for directory in "de" for number in range(12)]
@@ -393,11 +387,6 @@ def check_faults() -> None:
         assert sorted(os.listdir("b")) == ["d", "e", "steady"]
         passed(f"round {number} converges, and the watching mount changes nothing")
     run("fsck")
-
-
-def start(*command: str) -> Process:
-    with open("server.log", "a") as log:
-        return Process(command, stdout=log, stderr=log, text=True)
 
 
 def check_traefik() -> None:
@@ -483,8 +472,8 @@ def check_node() -> None:
 
 def check_programs() -> None:
     Cluster(1)
-    mount("a")
-    mount("b")
+    mount_at("a")
+    mount_at("b")
     await_events("a", "b")
     check_node()
     check_rsyslog()
@@ -492,16 +481,9 @@ def check_programs() -> None:
 
 
 if __name__ == "__main__":
-    CASES = {
-        "events": check_events,
-        "idle": check_idle,
-        "failover": check_failover,
-        "faults": check_faults,
-        "programs": check_programs,
-    }
     if CASE == "mounted":
         await_events("a", "b")
         check_kinds()
         check_surroundings()
     else:
-        main(CASES[CASE])
+        main(check_events, check_idle, check_failover, check_faults, check_programs)

@@ -1,6 +1,6 @@
 """Tests mounts without options during an outage: outage_defaults.py BINARY TOOLS CASE.
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import errno
@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from backups import Cluster, main
-from database_volumes import CONTAINER, Caller, mount, outage
-from mirror_targets import sh, until
-from mirrors import BINARY, CASE, Process, passed, run
+from database_volumes import CONTAINER, Caller, outage
+from testkit.checks import errno_of, passed
+from testkit.cluster import BINARY, Cluster, main, mount_at, run, until
+from testkit.commands import Process, sh
 
 FILES = 100
 # One second for each file would exceed this.
@@ -50,14 +50,6 @@ def has_store(directory: str) -> bool:
     return Path(directory, "0").read_bytes() == b"+"
 
 
-def errno_of_stat(path: str) -> int | None:
-    try:
-        os.stat(path)
-    except OSError as error:
-        return error.errno
-    return None
-
-
 def check_lookups(cluster: Cluster) -> None:
     names = "uploads", "config", "other"
     sh("""cd mnt/brief; mkdir uploads; touch config other; touch ../../inner
@@ -68,10 +60,10 @@ def check_lookups(cluster: Cluster) -> None:
     os.stat("mnt/brief")
     cluster.nodes[0].send_signal(signal.SIGSTOP)
     with ThreadPoolExecutor() as pool:
-        errors = list(pool.map(errno_of_stat, [f"mnt/brief/{name}" for name in names]))
+        errors = list(pool.map(partial(errno_of, os.stat), [f"mnt/brief/{name}" for name in names]))
     cluster.nodes[0].send_signal(signal.SIGCONT)
     assert errors == [errno.ENOMEM, errno.ENOMEM, errno.EIO], errors
-    until("the mount responds", lambda: errno_of_stat("mnt/brief/config") is None)
+    until("the mount responds", lambda: errno_of(os.stat, "mnt/brief/config") is None)
     sh("umount mnt/brief/config")
     passed("a lookup that times out detaches no mount")
 
@@ -79,7 +71,7 @@ def check_lookups(cluster: Cluster) -> None:
 def check_waits() -> None:
     cluster = Cluster(0)
     for name, flags in ("plain", ""), ("unused", ""), ("brief", "--timeout 2s"):
-        mount(f"mnt/{name}", flags)
+        mount_at(f"mnt/{name}", flags)
     check_lookups(cluster)
     size = os.statvfs("mnt/plain").f_blocks
     unlinked = os.open("mnt/plain/unlinked", os.O_RDWR | os.O_CREAT)
@@ -122,9 +114,9 @@ def check_bounds() -> None:
     cluster = Cluster(0)
     sh("mkdir mnt; mount --bind mnt mnt; mount --make-shared mnt")
     run("volume create alone --exclusive")
-    leaving = mount("mnt/leaving", "--volume alone")
-    mount("mnt/plain", "")
-    mount("mnt/blind", "", CONTAINER)
+    leaving = mount_at("mnt/leaving", "--volume alone")
+    mount_at("mnt/plain", "")
+    mount_at("mnt/blind", "", CONTAINER)
     victim, survivor = Caller("fdatasync", "mnt/blind", []), Caller("fdatasync", "mnt/plain", [])
     for caller in victim, survivor:
         caller.expect("ready")
@@ -147,10 +139,10 @@ def check_bounds() -> None:
         survivor.expect("waiting", 0)
     survivor.expect("ok")
     assert leaving.wait(120) == 0
-    mount("mnt/again", "--volume alone")
+    mount_at("mnt/again", "--volume alone")
     assert has_store("mnt/again/files")
     passed("the unmounted volume's writes are saved afterwards")
 
 
 if __name__ == "__main__":
-    main({"waits": check_waits, "bounds": check_bounds}[CASE])
+    main(check_waits, check_bounds)

@@ -1,6 +1,6 @@
 """Tests the policies of volumes: policies.py BINARY TOOLS CASE [VOLUMES].
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import errno
@@ -8,25 +8,24 @@ import json
 import random
 import shutil
 import signal
-import subprocess
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from backups import (
-    EVERY_KIND,
-    KEY,
-    MIB,
+from backups import EVERY_KIND, KEY, MIB, assert_equal, backup, listing, overwrite
+from testkit.checks import fails, passed
+from testkit.cluster import (
+    SIZES,
     Cluster,
-    assert_equal,
-    backup,
-    listing,
     main,
-    overwrite,
+    polyfs,
+    run,
+    spawn,
+    until,
 )
-from mirror_targets import Tree, sh, until
-from mirrors import BINARY, CASE, SIZES, Process, passed, run, spawn, stop
+from testkit.commands import Process, kill, sh, stop
+from testkit.trees import Tree
 
 DATA = random.randbytes(2 * MIB)
 
@@ -40,8 +39,7 @@ class TaggedCluster(Cluster):
 
 
 def status() -> Any:
-    command = [BINARY, "status", "--json"]
-    return json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+    return polyfs.json("status")
 
 
 def volume(words: str) -> Any:
@@ -57,7 +55,7 @@ def await_nodes(name: str, nodes: list[int]) -> None:
         found = volume(f"show {name}").get("placement")
         return bool(found and found["nodes"] == sorted(nodes) and not found["behind"])
 
-    until(f"{name} on {nodes}", is_placed, 0.5)
+    until(f"{name} on {nodes}", is_placed, pause=0.5)
 
 
 def check_creation(cluster: Cluster, ssds: list[int]) -> Tree:
@@ -76,11 +74,7 @@ def check_creation(cluster: Cluster, ssds: list[int]) -> Tree:
     assert not volume("set implied --local=false")["policy"]["local"]
     assert "disks ssd, local" in run("volume list")
     assert shutil.disk_usage(db.root).total == 8 * MIB
-    try:
-        db.put("large", DATA * 5)
-        raise AssertionError("the quota was ignored")
-    except OSError as error:
-        assert error.errno == errno.EDQUOT, error
+    fails(errno.EDQUOT, db.put, "large", DATA * 5)
     (db.root / "large").unlink()
     passed("creation, refusals, df and quota")
     return db
@@ -130,7 +124,7 @@ def await_move(name: str, holders: list[int], leader: int) -> None:
         return is_led and not now["moves"] and "wrong_disks" not in now["codes"]
 
     await_nodes(name, holders)
-    until("the end of the move", has_ended, 0.5)
+    until("the end of the move", has_ended, pause=0.5)
 
 
 def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
@@ -174,7 +168,7 @@ def check_rescue(borrowed: bytes) -> None:
     assert "--volume scratch --stale" in run("doctor", 1)
     tree = Tree("rescue")
     mount = spawn(f"mount {tree.root} --volume scratch --stale")
-    until("a stale mount", tree.root.is_mount, 0.05)
+    until("a stale mount", tree.root.is_mount, pause=0.05)
     assert tree.get("small") == b"kept with the metadata"
     assert tree.get("file") == borrowed
     sh(f"if cat {tree.root}/own >/dev/null; then false; fi")
@@ -192,7 +186,7 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
             lambda: any(
                 "only replica" in it and "scratch" in it for it in status()["why"]
             ),
-            0.5,
+            pause=0.5,
         )
         readers = [
             pool.submit(run, words, 1, "data of volume scratch is unavailable")
@@ -205,7 +199,7 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
         assert cluster.mount("db").get("file") == expected
         backup("create db target")
         run("volume remove beside --now")
-        until("a purge", lambda: "beside" not in run("volume list --all"), 0.5)
+        until("a purge", lambda: "beside" not in run("volume list --all"), pause=0.5)
         for reader in readers:
             reader.result()
         report = json.loads(fsck.result())
@@ -241,7 +235,7 @@ def paused_copy() -> Process:
         return is_staged and "volume-copy-" in run("snapshot list default")
 
     copy = spawn("volume copy default --replicas all")
-    until("a running copy", is_filling, 0)
+    until("a running copy", is_filling, pause=0)
     copy.send_signal(signal.SIGSTOP)
     return copy
 
@@ -321,8 +315,7 @@ def check_copy_only() -> None:
     # The master group, two metadata regions and the pool.
     await_laptop(replicas=4, leaders=0)
     run("node ok-to-stop n4")
-    laptop.kill()
-    laptop.wait()
+    kill(laptop)
     await_laptop(state="silent")
     assert volume("show shared")["placement"]["behind"] == [4]
     run("node ok-to-stop n2")
@@ -363,10 +356,4 @@ def check_churn(count: int) -> None:
 
 
 if __name__ == "__main__":
-    CASES = {
-        "commands": check_commands,
-        "obstacles": check_obstacles,
-        "copy-only": check_copy_only,
-        "churn": lambda: check_churn(int(SIZES[0])),
-    }
-    main(CASES[CASE])
+    main(check_commands, check_obstacles, check_copy_only, churn=lambda: check_churn(int(SIZES[0])))

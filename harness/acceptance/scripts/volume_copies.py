@@ -1,6 +1,6 @@
 """Tests live copies and renames: volume_copies.py BINARY TOOLS CASE [FILES MEGABYTES].
 
-It runs like mirrors.py.
+It runs as testkit/cluster.py describes.
 """
 
 import contextlib
@@ -20,9 +20,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from backups import EVERY_KIND, KEY, MIB, Cluster, main, overwrite, snapshots, volumes
-from mirror_targets import Tree, sh
-from mirrors import BINARY, CASE, SIZES, Process, passed, run
+from backups import EVERY_KIND, KEY, MIB, overwrite, snapshots, volumes
+from testkit.checks import passed
+from testkit.cluster import BINARY, SIZES, Cluster, main, run
+from testkit.commands import Process, sh
+from testkit.trees import Tree
 
 SEED = int(os.environ.get("POLYFS_SEED", random.randrange(1 << 32)))
 PASS = ["snapshot taken", "pass begun", "tree written", "pass recorded", "base removed"]
@@ -336,9 +338,4 @@ def measure_outage(files: int, megabytes: int) -> None:
 
 
 if __name__ == "__main__":
-    CASES = {
-        "kills": check_kills,
-        "commands": check_commands,
-        "outage": lambda: measure_outage(*map(int, SIZES)),
-    }
-    main(CASES[CASE])
+    main(check_kills, check_commands, outage=lambda: measure_outage(*map(int, SIZES)))

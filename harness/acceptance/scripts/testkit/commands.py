@@ -104,6 +104,12 @@ class Program:
     def json(self, words: str, code: int | None = None, **options: Any) -> Any:
         return json.loads(self(f"{words} --json", code, **options).stdout)
 
+    def spawn(self, words: str) -> Process:
+        return spawn(self.binary, *words.split())
+
+    def start(self, words: str, **options: Any) -> Process:
+        return start(self.binary, *words.split(), **options)
+
 
 def is_healthy(status: Any, nodes: int) -> bool:
     """`status` is the result of `polyfs status --json`, or empty."""
