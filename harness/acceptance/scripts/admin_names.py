@@ -4,13 +4,13 @@ Runs in an empty directory, as the first process of new PID, mount and network n
 """
 
 import json
-import os
-import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from testkit import commands
+from testkit.checks import Poller, passed
+from testkit.commands import Done, Process, Program, isolate, sh
 
 BINARY = sys.argv[2]
 HOSTS = {
@@ -21,46 +21,23 @@ HOSTS = {
 }
 SECRET = "--secret-file /etc/polyfs/secret"
 CLUSTER = f"--waypoint 127.0.0.2 {SECRET}"
+until = Poller(90, 0.3, reports=True)
 
 
-def run(
-    words: str, code: int | None = 0, **variables: str
-) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [BINARY, *words.split()],
-        env={"POLYFS_NO_SECRET": "1"} | variables,
-        capture_output=True,
-        text=True,
-        timeout=90,
-        check=False,
-    )
-    assert code in (None, done.returncode), done
-    return done
+def run(words: str, code: int | None = 0, **variables: str) -> Done:
+    return Program(BINARY, 90)(words, code, env={"POLYFS_NO_SECRET": "1"} | variables)
 
 
 def query(words: str, code: int | None = None) -> Any:
     return json.loads(run(f"{words} --json", code).stdout)
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.3)
-    print("ok", what, flush=True)
-
-
-def start(words: str, host: str = "other") -> subprocess.Popen[bytes]:
+def start(words: str, host: str = "other") -> Process:
     script = f'echo {host} >/proc/sys/kernel/hostname; exec "$0" "$@"'
-    server = subprocess.Popen(
-        ["unshare", "--uts", "sh", "-ec", script, BINARY, *words.split()],
-        stdout=subprocess.PIPE,
-    )
-    assert server.stdout and server.stdout.readline(), f"{words} did not start"
-    return server
+    return commands.start("unshare", "--uts", "sh", "-ec", script, BINARY, *words.split(), log=None)
 
 
-def start_node(address: str) -> subprocess.Popen[bytes]:
+def start_node(address: str) -> Process:
     flags = f"--data d{address} --listen {address} --capacity 1G --headroom 0"
     return start(f"node {flags} {CLUSTER}", HOSTS[address])
 
@@ -85,7 +62,7 @@ def check_settings() -> None:
     assert "127.0.0.1:7790" in run("status", 1).stderr
     trial.terminate()
     trial.wait()
-    print("ok the installed settings yield to all others")
+    passed("the installed settings yield to all others")
 
 
 def check_names() -> None:
@@ -110,12 +87,9 @@ def check_names() -> None:
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run this in namespaces of its own"
-    # This namespace's copies of other tests' mounts would keep those busy.
-    script = """umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up
-        mount -t tmpfs none /etc; mkdir /etc/polyfs; echo 127.0.0.2 alias >/etc/hosts
-        "$0" secret new >/etc/polyfs/secret"""
-    subprocess.check_call(["sh", "-ec", script, BINARY])
+    isolate()
+    sh(f"""mount -t tmpfs none /etc; mkdir /etc/polyfs; echo 127.0.0.2 alias >/etc/hosts
+        '{BINARY}' secret new >/etc/polyfs/secret""")
     settings = Path("/etc/polyfs/node.env")
     settings.write_text("POLYFS_WAYPOINT=http://wrong")
     assert str(settings) in run("status", 2).stderr

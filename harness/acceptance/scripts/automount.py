@@ -7,20 +7,21 @@ While its request is pending, the kernel lets only the automounter's process gro
 the mount point.
 """
 
-import contextlib
 import ctypes
 import fcntl
 import os
 import struct
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
+
+from testkit.checks import Poller, passed
+from testkit.processes import command_lines
 
 CASE, BINARY, WAYPOINT = sys.argv[1:]
 AUTOFS_IOC_READY, AUTOFS_IOC_FAIL = 0x9360, 0x9361
 POINT = str(Path.cwd() / "point")
+until = Poller(120, 0.2)
 
 
 def helper(waypoint: str) -> list[str]:
@@ -29,20 +30,7 @@ def helper(waypoint: str) -> list[str]:
 
 def processes(program: str) -> list[int]:
     """The mount's processes with this name."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            words = (process / "cmdline").read_text().split("\0")
-            if POINT in words and os.path.basename(words[0]) == program:
-                found.append(int(process.name))
-    return found
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.2)
+    return [pid for pid, words in command_lines() if POINT in words and os.path.basename(words[0]) == program]
 
 
 def groups() -> None:
@@ -51,14 +39,14 @@ def groups() -> None:
     until("the worker starts", lambda: processes("polyfs-worker"))
     [worker] = processes("polyfs-worker")
     assert os.getpgid(worker) == os.getpgrp()
-    print("ok the worker waits for the cluster in the caller's group")
+    passed("the worker waits for the cluster in the caller's group")
     subprocess.Popen([BINARY, "waypoint", "--listen", "127.0.0.1"])
     node = "node --data node --listen 127.0.0.1 --waypoint 127.0.0.1"
     subprocess.Popen([BINARY, *node.split()])
     assert mounting.wait(120) == 0
     [keeper] = processes(os.path.basename(os.path.realpath(BINARY)))
     assert os.getpgid(worker) == os.getpgid(keeper) == keeper
-    print("ok once mounted, it is in the keeper's own group")
+    passed("once mounted, it is in the keeper's own group")
     subprocess.check_call([BINARY, "umount", POINT])
 
 
@@ -76,7 +64,7 @@ def autofs() -> None:
         subprocess.check_call([BINARY, "sync", POINT])
         subprocess.check_call(["umount", "-ic", POINT])
         until("the mount's processes end", lambda: not processes("polyfs-worker"))
-        print(f"ok {words[0]} triggers a mount, which ends when it is unmounted")
+        passed(f"{words[0]} triggers a mount, which ends when it is unmounted")
     os.close(control)
     subprocess.check_call(["umount", "-ic", POINT])
 

@@ -6,43 +6,32 @@ namespaces. Caching mounts run in a further network namespace, behind a veth pai
 
 import os
 import shutil
-import signal
 import subprocess
 import time
 import zlib
+from functools import partial
 from pathlib import Path
 from sys import argv
+
+from testkit import commands
+from testkit.checks import passed
+from testkit.commands import Process, Program, isolate, sh, start
+from testkit.processes import crash, worker
 
 CASE, BINARY = argv[1:3]
 MIB = 1 << 20
 CLUSTER = "--waypoint 10.9.0.1"
 NETWORK_SHARE_MAX = 0.02
-Process = subprocess.Popen[bytes]
 checksums: dict[str, int] = {}
-
-
-def sh(script: str) -> str:
-    return subprocess.check_output(["bash", "-euc", script], text=True)
-
-
-def start(*command: str) -> Process:
-    process = Process(command, stdout=subprocess.PIPE)
-    assert process.stdout and process.stdout.readline(), f"{command} did not start"
-    return process
-
-
-def stop(process: Process) -> None:
-    process.terminate()
-    assert process.wait(90) == 0
-
-
 REMOTE = start("unshare", "--net", "sh", "-c", "echo; exec sleep infinity").pid
 ENTER = f"nsenter -n -t {REMOTE}"
+polyfs = Program(BINARY, 90)
+stop = partial(commands.stop, limit=90)
 
 
 def mount(flags: str = "--cache-dir cache", point: str = "m") -> Process:
     words = f"mount {point} {CLUSTER} --wait 90 {flags}"
-    return start(*ENTER.split(), BINARY, *words.split())
+    return start(*ENTER.split(), BINARY, *words.split(), log=None)
 
 
 def received_bytes() -> int:
@@ -90,7 +79,7 @@ def read_all(point: str = "m") -> float:
 def expect_hits(what: str, point: str = "m") -> None:
     share = read_all(point)
     assert share < NETWORK_SHARE_MAX, f"{what}: {share:.2%} came from the network"
-    print("ok", what, flush=True)
+    passed(what)
 
 
 def remount() -> None:
@@ -113,12 +102,7 @@ def remount() -> None:
 
 def new_workers() -> None:
     keeper = mount()
-    lists = Path(f"/proc/{keeper.pid}/task").glob("*/children")
-    children = [int(pid) for path in lists for pid in path.read_text().split()]
-    names = {Path(f"/proc/{pid}/comm").read_text().strip(): pid for pid in children}
-    os.kill(names["polyfs-worker"], signal.SIGKILL)
-    while Path(f"/proc/{names['polyfs-worker']}").exists():
-        time.sleep(0.02)
+    crash(worker(keeper.pid))
     expect_hits("a worker crash")
     subprocess.check_call([*ENTER.split(), BINARY, "reload", "m"])
     expect_hits("an upgrade")
@@ -139,7 +123,7 @@ def damage() -> None:
     read_all()
     stop(keeper)
     assert any(Path("cache").rglob("*.chunk"))
-    print("ok a damaged or deleted cache")
+    passed("a damaged or deleted cache")
 
 
 def full_disk() -> None:
@@ -151,7 +135,7 @@ def full_disk() -> None:
     stop(keeper)
     assert any(Path("tiny").rglob("*.chunk")) and shutil.disk_usage("tiny").free > 0
     assert Path("tiny/foreign").stat().st_size == MIB
-    print("ok a full disk")
+    passed("a full disk")
 
 
 def bad_flags() -> None:
@@ -164,11 +148,9 @@ def bad_flags() -> None:
         ("--cache-size 1G", 2, "--cache-dir"),
         ("--cache-dir cache --cache-size 10", 2, "64MiB"),
     ]:
-        command = [BINARY, *f"mount m {CLUSTER} {flags}".split()]
-        done = subprocess.run(command, capture_output=True, timeout=90, check=False)
-        assert done.returncode == code and message in done.stderr.decode(), done
+        polyfs(f"mount m {CLUSTER} {flags}", code, message)
     assert not os.listdir("m")
-    print("ok bad flags")
+    passed("bad flags")
 
 
 def size_limit() -> None:
@@ -177,11 +159,11 @@ def size_limit() -> None:
     stop(keeper)
     used = int(sh("du -sB1 cache").split()[0])
     assert 50 * MIB < used < 101 * MIB, used
-    print("ok a lower size limit")
+    passed("a lower size limit")
 
 
+isolate()
 sh(f"""mkdir w m second tiny cache
-ip link set lo up
 ip link add near type veth peer name far netns {REMOTE}
 ip address add 10.9.0.1/24 dev near; ip link set near up
 {ENTER} ip address add 10.9.0.2/24 dev far; {ENTER} ip link set far up""")
@@ -190,7 +172,7 @@ for server in [
     f"node --data node --listen 10.9.0.1 {CLUSTER}",
     f"mount w {CLUSTER} --wait 90",
 ]:
-    start(BINARY, *server.split())
+    polyfs.start(server, log=None)
 create("big", (1024 if CASE == "large" else 12) * MIB + 123)
 for number in range(20):
     create(f"small{number}", 5000 + number * 10_000)

@@ -19,37 +19,29 @@ from sys import argv
 from threading import Thread
 from typing import Any
 
+from testkit.checks import Poller, passed
+from testkit.commands import Done, Process, capture, isolate, kill, start
+
 CASE, BINARY = argv[1:3]
-Process = subprocess.Popen[bytes]
+until = Poller(90, 0.5)
 
 
-def sh(script: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    command = ["bash", "-ec", script]
-    done = subprocess.run(
-        command, capture_output=True, text=True, timeout=120, check=False
-    )
+def sh(script: str, check: bool = True) -> Done:
+    done = capture("bash", "-ec", script, limit=120)
     assert not check or done.returncode == 0, done
     return done
-
-
-def start(script: str) -> Process:
-    with open("log", "a") as log:
-        server = Process(
-            ["bash", "-ec", f"exec {script}"], stdout=subprocess.PIPE, stderr=log
-        )
-    assert server.stdout and server.stdout.readline(), script
-    return server
 
 
 def node(number: int, flags: str, prefix: str = "") -> Process:
     """Starts a node with a boot ID and /etc/hosts of its own."""
     Path(f"boot{number}").write_text(f"{uuid.uuid4()}\n")
-    return start(
-        f"unshare -m sh -ec 'mount --bind hosts{number} /etc/hosts;"
+    script = (
+        f"mount --bind hosts{number} /etc/hosts;"
         f" mount --bind boot{number} /proc/sys/kernel/random/boot_id;"
         f" exec {prefix} polyfs node --data n{number} --listen 127.0.0.1:700{number}"
-        f" --advertise h{number}:700{number} {flags}'"
+        f" --advertise h{number}:700{number} {flags}"
     )
+    return start("unshare", "-m", "sh", "-ec", script)
 
 
 def doctor(flags: str = "", prefix: str = "") -> Any:
@@ -73,19 +65,15 @@ def has(report: Any, pattern: str) -> bool:
 def expect(report: Any, *patterns: str) -> None:
     for pattern in patterns:
         assert has(report, pattern), pattern
-        print("ok", pattern, flush=True)
+        passed(pattern)
 
 
-def until(condition: Callable[[Any], bool]) -> Any:
-    deadline = time.monotonic() + 90
-    while not condition(report := doctor()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.5)
-    return report
+def await_report(condition: Callable[[Any], bool]) -> Any:
+    return until("the expected report", lambda: report if condition(report := doctor()) else None)
 
 
 def settled() -> Any:
-    return until(lambda it: has(it, "ok health") and it["tolerance"]["failures"] == 1)
+    return await_report(lambda it: has(it, "ok health") and it["tolerance"]["failures"] == 1)
 
 
 def host() -> None:
@@ -137,7 +125,7 @@ def resolve(number: int, **addresses: str) -> None:
 
 def cluster() -> None:
     os.environ["POLYFS_WAYPOINT"] = "127.0.0.1"
-    start("polyfs waypoint --listen 127.0.0.1")
+    start("polyfs", "waypoint", "--listen", "127.0.0.1")
     sh("mkdir n2; mount -t tmpfs -o size=4g none n2")
     for port in 7001, 7002:
         Thread(target=slow_proxy, args=[port], daemon=True).start()
@@ -161,8 +149,7 @@ def cluster() -> None:
     assert {"volatile_filesystem", "level_held_back", "no_secret"} <= codes, codes
     assert [it["may_fail"] for it in report["tolerance"]["zones"]] == [False, True]
 
-    third.kill()
-    third.wait()
+    kill(third)
     report = doctor("--waypoint 127.0.0.1,127.0.0.9")
     expect(report, "error reachability node n3", "warning reachability waypoint")
     assert report["tolerance"]["summary"] == "No machine may fail now."
@@ -172,18 +159,18 @@ def cluster() -> None:
     node(3, "")
     # n1 is too old to relay.
     broken = "error reachability n2 cannot reach n3"
-    report = until(lambda it: has(it, broken))
+    report = await_report(lambda it: has(it, broken))
     assert not report["tolerance"]["nodes"][0]["may_fail"]
 
     first.kill()
-    report = until(lambda it: has(it, "error health .*not a quorum"))
+    report = await_report(lambda it: has(it, "error health .*not a quorum"))
     expect(report, broken, "error reachability node n1", "error filesystem node n2")
 
 
 def on_terminal(words: str, *patterns: str) -> str:
     """Expects these bars on stderr, or none. Returns stdout."""
     screen, terminal = pty.openpty()
-    process = Process(
+    process = subprocess.Popen(
         ["polyfs", *words.split()], stdout=subprocess.PIPE, stderr=terminal
     )
     os.close(terminal)
@@ -196,7 +183,7 @@ def on_terminal(words: str, *patterns: str) -> str:
     for pattern in patterns:
         assert re.search(pattern.replace("BAR", "[█░]+"), text), (pattern, text)
     assert text.endswith("\x1b[2K") if patterns else not text, repr(text)
-    print("ok", words, flush=True)
+    passed(words)
     return output
 
 
@@ -209,14 +196,14 @@ def piped(words: str) -> str:
 def progress() -> None:
     sh("polyfs secret new >secret; mkdir m")
     os.environ.update(POLYFS_WAYPOINT="127.0.0.1", POLYFS_SECRET_FILE="secret")
-    start("polyfs waypoint --listen 127.0.0.1")
+    start("polyfs", "waypoint", "--listen", "127.0.0.1")
     nodes = [node(number, f"--zone z{number}") for number in range(1, 4)]
     report = settled()
     assert report["tolerance"]["exact"] and len(report["links"]) == 3
     expect(report, "ok clock-skew", "ok zones", "ok versions", "ok plaintext")
     expect(doctor("--data .", "env -u POLYFS_SECRET_FILE"), "error plaintext")
     nodes.append(node(4, "--zone z4"))
-    start("polyfs mount m")
+    start("polyfs", "mount", "m")
     sh("head -c 4M /dev/urandom | tee file >m/file; touch m/{1..20}; polyfs umount m")
 
     assert on_terminal("fsck", r"BAR \d+/\d+") == piped("fsck")
@@ -236,9 +223,7 @@ def progress() -> None:
     piped("settings set scrub_rate auto")
     assert "all is well" in output and "all is well" in piped("scrub")
 
-    for server in nodes:
-        server.kill()
-        server.wait()
+    kill(*nodes)
     salvage = "salvage --data n2 --data n3 --to out"
     output = on_terminal(salvage, "reading data directories BAR", "syncing █+ 100%")
     sh("cmp file out/default/file; rm -r out")
@@ -270,15 +255,12 @@ def offline_json() -> None:
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run this in namespaces of its own"
-    os.environ.pop("POLYFS_WAYPOINT", None)
+    isolate()
     os.environ.update(PATH=f"{Path.cwd()}:{os.environ['PATH']}", TERM="xterm")
     os.symlink(BINARY, "polyfs")
     for number in range(5):
         resolve(number)
-    # This namespace's copies of other tests' mounts would keep those busy.
-    sh("umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; touch log report")
-    sh("mount --bind hosts0 /etc/hosts; mount -t tmpfs none /dev/shm")
+    sh("touch log report; mount --bind hosts0 /etc/hosts; mount -t tmpfs none /dev/shm")
     try:
         {case.__name__: case for case in (host, cluster, progress)}[CASE]()
     except AssertionError:

@@ -5,60 +5,52 @@ namespaces, so its processes end with it. Prints a line per check.
 """
 
 import json
-import subprocess
 import sys
-import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
+from testkit.checks import Poller, passed
+from testkit.commands import Process, Program, isolate, kill, logs_on_failure, start
+
 BINARY = sys.argv[2]
-WAYPOINT = ["--waypoint", "127.0.0.1:7790"]
+WAYPOINT = "127.0.0.1:7790"
+polyfs = Program(BINARY, 60)
+until = Poller(120, 0.5)
 
 
-def start(number: int, name: str) -> subprocess.Popen[bytes]:
+def start_node(number: int, name: str) -> Process:
     named = ["unshare", "--uts", "sh", "-ec", 'hostname "$0"; exec "$@"', name]
-    node = ["node", "--data", f"n{number}", "--listen", f"127.0.0.1:700{number}"]
-    with open("log", "a") as log:
-        process = subprocess.Popen(
-            [*named, BINARY, *node, *WAYPOINT], stdout=subprocess.PIPE, stderr=log
-        )
-    assert process.stdout and process.stdout.readline(), name
-    return process
+    words = f"node --data n{number} --listen 127.0.0.1:700{number} --waypoint {WAYPOINT}"
+    return start(*named, BINARY, *words.split())
 
 
-def run(*words: str) -> str:
-    command = [BINARY, *words, *WAYPOINT]
-    done = subprocess.run(
-        command, capture_output=True, text=True, timeout=60, check=False
-    )
-    return done.stdout
+def run(words: str) -> str:
+    return polyfs(f"{words} --waypoint {WAYPOINT}", None).stdout
 
 
 def expect(what: str, names: list[str], condition: Callable[[Any], bool]) -> None:
-    deadline = time.monotonic() + 120
-    while True:
-        status = json.loads(run("status", "--json"))
-        nodes = sorted(status["nodes"], key=lambda it: it["address"])
-        if [it["host"] for it in nodes] == names and condition(status):
-            break
-        assert time.monotonic() < deadline, (what, status)
-        time.sleep(0.5)
+    def holds() -> bool:
+        Path("status").write_text(text := run("status --json"))
+        nodes = sorted(json.loads(text)["nodes"], key=lambda it: it["address"])
+        return [it["host"] for it in nodes] == names and condition(json.loads(text))
+
+    with logs_on_failure("status", 200):
+        until(what, holds)
     text = run("status")
     assert all(name in text for name in names), text
-    print(f"ok {what}", flush=True)
+    passed(what)
 
 
 def main() -> None:
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    subprocess.Popen([BINARY, "waypoint", "--listen", WAYPOINT[1]])
+    isolate()
+    polyfs.spawn(f"waypoint --listen {WAYPOINT}")
     names = ["alpha", "bravo", "charlie"]
-    nodes = [start(number, name) for number, name in enumerate(names, 1)]
+    nodes = [start_node(number, name) for number, name in enumerate(names, 1)]
     expect("status names every host", names, lambda it: it["health"] == "ok")
-    for node in nodes:
-        node.kill()
-        node.wait()
+    kill(*nodes)
     names[1] = "renamed"
-    nodes = [start(1, names[0]), start(2, names[1])]
+    nodes = [start_node(1, names[0]), start_node(2, names[1])]
     expect(
         "a dead node keeps its name after every master has restarted",
         names,

@@ -6,8 +6,6 @@ namespaces, so its processes and mounts end with it. Prints a line per check.
 
 import contextlib
 import errno
-import fcntl
-import json
 import os
 import pty
 import random
@@ -21,55 +19,31 @@ from pathlib import Path
 from sys import argv
 from typing import Any
 
+from testkit.checks import Poller, passed
+from testkit.commands import (
+    Process,
+    Program,
+    capture,
+    isolate,
+    kill,
+    logs_on_failure,
+    sh,
+    stop,
+)
+from testkit.disks import cut_off
+
 CASE, BINARY, REPOSITORY = argv[1:]
-Process = subprocess.Popen[str]
-
-
-def sh(script: str) -> str:
-    return subprocess.check_output(["bash", "-euc", script], text=True)
-
-
-def passed(check: str) -> None:
-    print("ok", check, flush=True)
-
-
-def run(words: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
-    command = [BINARY, *words.split(" ")]
-    done = subprocess.run(
-        command, input="", capture_output=True, text=True, timeout=90, check=False
-    )
-    assert code in (None, done.returncode), done
-    return done
-
-
-def start(words: str) -> Process:
-    """Starts a server and waits until it is ready. All servers share one log."""
-    with open("log", "a") as file:
-        command = [BINARY, *words.split(" ")]
-        server = Process(command, stdout=subprocess.PIPE, stderr=file, text=True)
-    assert server.stdout and server.stdout.readline(), f"{words} did not start"
-    return server
-
-
-def stop(server: Process) -> None:
-    server.terminate()
-    assert server.wait(60) == 0
+run = Program(BINARY, 90)
+start = run.start
+until = Poller(90, 0.3, reports=True)
 
 
 def log() -> str:
     return Path("log").read_text()
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.3)
-    passed(what)
-
-
 def status(waypoint: str, code: int | None = None) -> Any:
-    return json.loads(run(f"status --json --waypoint {waypoint}", code).stdout)
+    return run.json(f"status --waypoint {waypoint}", code)
 
 
 def block(number: int) -> bytes:
@@ -139,7 +113,7 @@ def values() -> None:
         "status --waypoint",
         "settings set replicas",
     ):
-        error = run(f"{words} a\nb\x1b[2J", None).stderr
+        error = capture(BINARY, *words.split(), "a\nb\x1b[2J", limit=90).stderr
         assert r"a\nb\x1b[2J" in error and "\x1b" not in error, error
     passed("errors escape control characters")
 
@@ -247,8 +221,7 @@ def fallocate() -> None:
     for data in "ram/data", "d/data":
         node = start(f"up m --data {data}")
         assert store(0)
-        node.kill()
-        node.wait()
+        kill(node)
         node = start(f"up m --data {data}")
         assert is_intact(0)
         stop(node)
@@ -310,9 +283,7 @@ def maintenance() -> None:
         for node in machine:
             stop(nodes[node])
         other = 3 if machine == [2] else 2
-        assert not json.loads(run(f"node ok-to-stop n{other} --json", 1).stdout)[
-            "ok_to_stop"
-        ]
+        assert not run.json(f"node ok-to-stop n{other}", 1)["ok_to_stop"]
         assert store(number)
         nodes |= {node: start(words[node]) for node in machine}
     assert "n9" in run("node ok-to-stop n9 --wait", 1).stderr
@@ -331,7 +302,7 @@ def maintenance() -> None:
     )
     run("node remove n3")
     run("node ok-to-stop n2 --wait")
-    refusal = json.loads(run("node remove n2 --json --waypoint 10.9.0.2", 1).stdout)
+    refusal = run.json("node remove n2 --waypoint 10.9.0.2", 1)
     assert refusal["code"] == "last_waypoint", refusal
     assert all(map(is_intact, range(3)))
     passed("the last waypoint stays")
@@ -375,11 +346,7 @@ def disks() -> None:
     sh("mount -o loop disk a")
     until("a late disk starts", lambda: alive() == others | {7791: 1})
     run("node ok-to-stop n1 --wait")
-    shutdown, no_log_flush = 0x8004587D, struct.pack("I", 2)
-    descriptor = os.open("a", os.O_RDONLY)
-    assert os.fstat(descriptor).st_dev != os.stat(".").st_dev
-    fcntl.ioctl(descriptor, shutdown, no_log_flush)
-    os.close(descriptor)
+    cut_off(Path("a"))
     assert store(1) and is_intact(0)
     until("a failed disk stops only its node", lambda: alive() == others)
     run("umount m")
@@ -404,8 +371,7 @@ def database_dir() -> None:
         return server
 
     def refuses(flags: str, reason: str) -> None:
-        message = run(words + flags, 1).stderr
-        assert reason in message, message
+        run(words + flags, 1, reason)
         passed(reason)
 
     node = serve("")
@@ -454,8 +420,7 @@ def cold_database() -> None:
     for file in files:
         file.write_bytes(b"x" * 4000)
     sh("sync -f m; sync m")
-    node.kill()
-    node.wait()
+    kill(node)
     database = os.open("n/state.redb", os.O_RDONLY)
     os.posix_fadvise(database, 0, 0, os.POSIX_FADV_DONTNEED)
     node = start(words)
@@ -477,17 +442,11 @@ def cold_database() -> None:
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run this in namespaces of its own"
-    os.environ.pop("POLYFS_WAYPOINT", None)
-    # This namespace's copies of other tests' mounts would keep those busy.
-    sh(
-        "umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; ip link set lo up; mkdir m; touch log"
-    )
+    isolate()
+    sh("mkdir m; touch log")
     cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance, disks
-    try:
+    with logs_on_failure("log"):
         {case.__name__: case for case in (*cases, database_dir, cold_database)}[CASE]()
-    finally:
-        print(log()[-3000:], flush=True)
 
 
 main()

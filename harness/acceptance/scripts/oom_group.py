@@ -6,10 +6,10 @@ It installs in /state, so it is only for the guests of `cargo xtask nightly kern
 import json
 import socket
 import subprocess
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from testkit.checks import Poller
 
 GROUP = Path("/sys/fs/cgroup/host")
 ENTER = f"echo 0 >{GROUP}/cgroup.procs; exec"
@@ -25,13 +25,7 @@ touch /etc/polyfs-runtime /state/mount.toml
 umask 077
 /polyfs secret new >/state/secret
 """
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 300
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(1)
+until = Poller(300, 1)
 
 
 def acquire(is_read_only: bool) -> Any:
@@ -63,8 +57,8 @@ def exhaust_memory() -> None:
 
 
 def check() -> None:
-    until(Path("/state/joined").exists)
-    until(lambda: acquire(False)["mounts"])
+    until("the host joins", Path("/state/joined").exists)
+    until("a mount", lambda: acquire(False)["mounts"])
     Path("/state/pod").mkdir()
     path = acquire(False)["mounts"][0]["path"]
     subprocess.run(["mount", "--bind", path, "/state/pod"], check=True)
@@ -88,7 +82,7 @@ def main() -> None:
     subprocess.run(["sh", "-ec", INSTALL], check=True)
     # Without the supervisor, the kernel kills a bystander too.
     bystander = subprocess.Popen(f"{ENTER} sleep 600", shell=True)
-    until(members)
+    until("the bystander starts", members)
     exhaust_memory()
     assert bystander.wait(60) == -9
 

@@ -8,7 +8,6 @@ import glob
 import json
 import os
 import shutil
-import subprocess
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -16,38 +15,32 @@ from pathlib import Path
 from sys import argv
 from threading import Event
 
+from testkit.checks import passed
+from testkit.commands import Process, isolate, kill, logs_on_failure, sh, spawn
+
 BINARY = argv[2]
 MACHINES = 3, 1, 2
 SLOW_LINK = "tbf rate 10mbit burst 32kb latency 100ms"
 POSTGRES = "runuser -u postgres -- " + max(glob.glob("/usr/lib/postgresql/*/bin/"))
-Process = subprocess.Popen[str]
-
-
-def sh(script: str) -> str:
-    return subprocess.check_output(["bash", "-euc", script], text=True)
 
 
 def sql(query: str) -> str:
     return sh(f"cd /; {POSTGRES}psql -h /run/db -Atc '{query}'").strip()
 
 
-def start(script: str) -> Process:
-    with open("log", "a") as log:
-        return Process(["sh", "-c", script], stdout=log, stderr=log, text=True)
-
-
 def boot(machine: int) -> Process:
     Path(f"boot{machine}").write_text(f"{uuid.uuid4()}\n")
-    return start(
+    return spawn(
+        "sh",
+        "-c",
         f"exec ip netns exec h{machine} sh -c '"
         f"mount --bind boot{machine} /proc/sys/kernel/random/boot_id && exec {BINARY} "
-        f"node --data n{machine} --listen 10.9.0.{machine} --serve-waypoint'"
+        f"node --data n{machine} --listen 10.9.0.{machine} --serve-waypoint'",
     )
 
 
 def set_up_network() -> None:
-    sh("""umount -alci -t fuse.polyfs,fuse,fuseblk.polyfs,fuseblk || true; mount -t tmpfs none /run
-        ip link set lo up; ip link add lan up type bridge
+    sh("""mount -t tmpfs none /run; ip link add lan up type bridge
         ip address add 10.9.0.9/24 dev lan""")
     for it in MACHINES:
         sh(f"""ip netns add h{it}
@@ -59,7 +52,7 @@ def set_up_network() -> None:
 
 def start_postgres() -> None:
     sh("mkdir /run/m /run/db")
-    mount = start(f"exec {BINARY} mount /run/m --wait 60s")
+    mount = spawn(BINARY, "mount", "/run/m", "--wait", "60s")
     while not os.path.ismount("/run/m"):
         assert mount.poll() is None, "the mount failed"
         time.sleep(0.2)
@@ -86,15 +79,14 @@ def wait_until_dispensable(machine: int) -> None:
         nodes = json.loads(sh(f"{BINARY} status --json || true"))["nodes"]
         ids = [it["id"] for it in nodes if it["address"] == f"10.9.0.{machine}:7791"]
     sh(f"{BINARY} node ok-to-stop {max(ids)} --wait 2>&1")
-    print(f"ok machine {machine} may stop after {time.monotonic() - began:.0f} s")
+    passed(f"machine {machine} may stop after {time.monotonic() - began:.0f} s")
 
 
 def roll(nodes: dict[int, Process]) -> None:
     for replaces in False, True:
         for machine in MACHINES:
             wait_until_dispensable(machine)
-            nodes[machine].kill()
-            nodes[machine].wait()
+            kill(nodes[machine])
             sql("update pgbench_accounts set filler = filler where aid < 20000")
             sql("checkpoint")
             if replaces:
@@ -104,7 +96,7 @@ def roll(nodes: dict[int, Process]) -> None:
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run this in namespaces of its own"
+    isolate()
     set_up_network()
     nodes = {machine: boot(machine) for machine in MACHINES}
     start_postgres()
@@ -121,10 +113,8 @@ def main() -> None:
     assert not any(it in log for it in ("ERROR", "FATAL", "PANIC")), log
     sh(f"""cd /; {POSTGRES}pg_ctl -D /run/m/db -t 200 -w stop
         {POSTGRES}pg_checksums -D /run/m/db; {BINARY} fsck""")
-    print(f"ok {load.result()} commits without a failed call")
+    passed(f"{load.result()} commits without a failed call")
 
 
-try:
+with logs_on_failure("log /run/db/log", 30):
     main()
-finally:
-    print(sh("tail -n 30 log /run/db/log || true"))

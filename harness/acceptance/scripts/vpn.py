@@ -16,10 +16,12 @@ import struct
 import subprocess
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from sys import argv
 from typing import Any
+
+from testkit.checks import Poller
+from testkit.commands import Process, isolate, logs_on_failure, spawn, start
 
 REPLICAS, BINARY, REPOSITORY = argv[1:]
 BYTES_PER_SECOND = 1_250_000
@@ -29,6 +31,7 @@ FILE_BYTES = 80 << 20
 SENT_MAX = 1.3
 LOG = "warn,openraft=error,polyfs_raft::network=info"
 TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
+until = Poller(180, 1, reports=True)
 
 
 def guide(heading: str) -> str:
@@ -38,14 +41,6 @@ def guide(heading: str) -> str:
     blocks = re.findall(r"```sh\n(.*?)\n```", section, re.DOTALL)
     assert blocks, heading
     return "\n".join(blocks)
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 180
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(1)
-    print("ok", what, flush=True)
 
 
 class Host:
@@ -58,9 +53,7 @@ class Host:
         self.sent, self.busy_until, self.is_online = 0, 0.0, True
         self.tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(self.tun, TUNSETIFF, struct.pack("16sH22x", b"vpn", IFF_TUN_NO_PI))
-        hold = ["unshare", "--net", "sh", "-c", "echo; exec sleep infinity"]
-        self.holder = subprocess.Popen(hold, stdout=subprocess.PIPE)
-        assert self.holder.stdout and self.holder.stdout.readline()
+        self.holder = start("unshare", "--net", "sh", "-c", "echo; exec sleep infinity", log=None)
         subprocess.check_call(f"ip link set vpn netns {self.holder.pid}".split())
         self.run(f"ip address add {self.address}/24 dev vpn; ip link set lo up")
         self.run("ip link set vpn mtu 1420 txqueuelen 5000 up")
@@ -74,10 +67,8 @@ class Host:
     def run(self, script: str) -> str:
         return subprocess.check_output(self.command(script), text=True, timeout=300)
 
-    def start(self, script: str) -> subprocess.Popen[bytes]:
-        command = self.command("exec " + script.removesuffix("&"))
-        with open(self.root / "log", "a") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
+    def start(self, script: str) -> Process:
+        return spawn(*self.command("exec " + script.removesuffix("&")), log=self.root / "log")
 
     def log(self) -> str:
         path = self.root / "log"
@@ -121,7 +112,9 @@ class Router:
             time.sleep(0.002)
 
 
-class Cluster:
+class Homes:
+    """The hosts that run the nodes."""
+
     def __init__(self, hosts: list[Host]) -> None:
         self.hosts = hosts
         self.results: list[tuple[float, str]] = []
@@ -201,7 +194,7 @@ def follow_guide(hosts: list[Host]) -> None:
     hosts[0].run(guide("The secret"))
     for host in hosts[1:]:
         host.run("cp -a home1/etc ~/")
-    cluster = Cluster(hosts[:5])
+    cluster = Homes(hosts[:5])
     Path("source").write_bytes(os.urandom(FILE_BYTES))
     forwarder = cluster.copy("on-leader", cluster.leader())
     cluster.copy("on-follower", forwarder)
@@ -221,19 +214,13 @@ def follow_guide(hosts: list[Host]) -> None:
 
 
 def main() -> None:
-    assert os.getpid() == 1, "run this in namespaces of its own"
-    # This namespace's copies of other tests' mounts would keep those busy.
-    subprocess.call(["umount", "-alci", "-t", "fuse.polyfs,fuse,fuseblk.polyfs,fuseblk"])
+    isolate()
     Path("polyfs").symlink_to(BINARY)
     os.environ["PATH"] = f"{Path.cwd()}:{os.environ['PATH']}"
     os.environ["POLYFS_LOG"] = LOG
     hosts = [Host(number) for number in range(1, 7)]
-    try:
+    with logs_on_failure("home*/log"):
         follow_guide(hosts)
-    except Exception:
-        for host in hosts:
-            print(host.name, host.log()[-1500:], flush=True)
-        raise
 
 
 main()
