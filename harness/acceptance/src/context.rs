@@ -1,6 +1,7 @@
 //! The environment that a test receives, and the measurement that it returns.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -33,6 +34,24 @@ impl Context {
     /// The path of a file in `scripts/`.
     pub(crate) fn script(&self, file: &str) -> PathBuf {
         self.root.join("harness/acceptance/scripts").join(file)
+    }
+
+    /// The command that runs a Python file of `scripts/` in the work directory.
+    pub(crate) fn python(&self, file: &str) -> Command {
+        let mut command = process::command("python3");
+        command.arg("-B").arg(self.script(file));
+        command.current_dir(&self.scratch);
+        command
+    }
+
+    /// Runs a Python file of `scripts/` that must succeed, and returns its output.
+    pub(crate) fn run_python<S: AsRef<std::ffi::OsStr>>(
+        &self,
+        file: &str,
+        arguments: &[S],
+        limit: Duration,
+    ) -> Result<String> {
+        process::check(file, self.python(file).args(arguments), limit)
     }
 
     /// Runs a bash script that must succeed, and returns its output.

@@ -23,10 +23,6 @@ fn run(context: &Context) -> Result<Measurement> {
     cluster.ask(&["volume", "create", "small", "--size", "12MiB"], LIMIT)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
     let small = cluster.mount_with("small", &["--volume", "small"])?;
-    std::fs::write(
-        context.scratch.join("copy_range.py"),
-        include_str!("../../scripts/copy_range.py"),
-    )?;
     let worker = one.worker_id()?.to_string();
     let arguments = [
         one.point.as_os_str(),
@@ -34,7 +30,7 @@ fn run(context: &Context) -> Result<Measurement> {
         small.point.as_os_str(),
         worker.as_ref(),
     ];
-    let output = context.bash("copy", r#"python3 copy_range.py "$@""#, &arguments, LIMIT)?;
+    let output = context.run_python("copy_range.py", &arguments, LIMIT)?;
     for mount in [one, two, small] {
         mount.stop()?;
     }

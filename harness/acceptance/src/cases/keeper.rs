@@ -64,19 +64,21 @@ fn closed_files(context: &Context) -> Result<Measurement> {
         context.directory("mounts")?,
     );
     let (waypoint, node) = (Path::new(&cluster.waypoint), Path::new(&node));
-    let script = include_str!("../../scripts/closed_files.py");
-    let passed = kernel::run_script(context, script, &[&context.binary, waypoint, node, &mounts])?;
+    let passed = kernel::run_script(
+        context,
+        "closed_files.py",
+        &[&context.binary, waypoint, node, &mounts],
+    )?;
     cluster.fsck()?;
     Ok(passed)
 }
 
 fn run_script(context: &Context, steps: &str, timeout: &str) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let [binary, config, point, script] =
-        ["polyfs", "mount.toml", "m1", "keeper.py"].map(|name| context.scratch.join(name));
+    let [binary, config, point] =
+        ["polyfs", "mount.toml", "m1"].map(|name| context.scratch.join(name));
     std::os::unix::fs::symlink(&context.binary, &binary)?;
     std::fs::write(&config, format!("timeout = {timeout:?}\n"))?;
-    std::fs::write(&script, include_str!("../../scripts/keeper.py"))?;
     let mut command = process::command(&binary);
     command
         .args(
@@ -91,8 +93,8 @@ fn run_script(context: &Context, steps: &str, timeout: &str) -> Result<Measureme
     let one = Mount::start("polyfs mount", &mut command, &point, &context.scratch)?;
     let two = cluster.mount("m2")?;
 
-    let mut python = process::command("python3");
-    python.arg(script).arg(steps).args([&one.point, &two.point]);
+    let mut python = context.python("keeper.py");
+    python.arg(steps).args([&one.point, &two.point]);
     python
         .arg(keeper_id(&one)?.to_string())
         .args([binary, config])

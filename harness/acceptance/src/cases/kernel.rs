@@ -77,8 +77,7 @@ pub(super) const HOST_SYNC_LIMITS: TestCase = TestCase {
 fn page_cache(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    let script = include_str!("../../scripts/page-cache.py");
-    let figure = run_script(context, script, &[&one.point, &two.point])?;
+    let figure = run_script(context, "page-cache.py", &[&one.point, &two.point])?;
     one.stop()?;
     two.stop()?;
     Ok(figure)
@@ -88,10 +87,9 @@ fn own_writes(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
     let worker = two.worker_id()?.to_string();
-    let script = include_str!("../../scripts/own_writes.py");
     let figure = run_script(
         context,
-        script,
+        "own_writes.py",
         &[&one.point, &two.point, Path::new(&worker)],
     )?;
     one.stop()?;
@@ -102,11 +100,10 @@ fn own_writes(context: &Context) -> Result<Measurement> {
 fn coherence(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    let script = include_str!("../../scripts/coherence.py");
     let waypoint = Path::new(&cluster.waypoint);
     let figure = run_script(
         context,
-        script,
+        "coherence.py",
         &[&one.point, &two.point, &context.binary, waypoint],
     )?;
     one.stop()?;
@@ -118,8 +115,7 @@ fn held_sync(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let mount = cluster.mount("m1")?;
     let node = cluster.process_id(0)?.to_string();
-    let script = include_str!("../../scripts/held_sync.py");
-    let figure = run_script(context, script, &[&mount.point, Path::new(&node)])?;
+    let figure = run_script(context, "held_sync.py", &[&mount.point, Path::new(&node)])?;
     mount.stop()?;
     Ok(figure)
 }
@@ -127,8 +123,11 @@ fn held_sync(context: &Context) -> Result<Measurement> {
 fn mount_crash(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
-    let script = include_str!("../../scripts/mount-crash.py");
-    run_script(context, script, &[&context.binary, waypoint, &mounts])
+    run_script(
+        context,
+        "mount-crash.py",
+        &[&context.binary, waypoint, &mounts],
+    )
 }
 
 fn host_sync(context: &Context, part: &str) -> Result<Measurement> {
@@ -136,22 +135,16 @@ fn host_sync(context: &Context, part: &str) -> Result<Measurement> {
     let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
     let (part, node) = (Path::new(part), cluster.process_id(0)?.to_string());
     let arguments = [part, &context.binary, waypoint, &mounts, Path::new(&node)];
-    let script = include_str!("../../scripts/host_sync.py");
-    run_script(context, script, &arguments)
+    run_script(context, "host_sync.py", &arguments)
 }
 
+/// `script` names a file in `scripts/`.
 pub(super) fn run_script(
     context: &Context,
     script: &str,
     arguments: &[&Path],
 ) -> Result<Measurement> {
-    std::fs::write(context.scratch.join("script.py"), script)?;
-    let output = context.bash(
-        "script",
-        r#"python3 script.py "$@""#,
-        arguments,
-        SCRIPT_LIMIT,
-    )?;
+    let output = context.run_python(script, arguments, SCRIPT_LIMIT)?;
     ensure!(
         output.contains("all done"),
         "the script ended early:\n{output}"

@@ -35,12 +35,8 @@ fn locks(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
     let points = [(&one.point).into(), (&two.point).into()];
-    let steps = run_script(context, include_str!("../../scripts/locks.py"), &points)?
-        + run_script(
-            context,
-            include_str!("../../scripts/timestamps.py"),
-            &points,
-        )?;
+    let steps =
+        run_script(context, "locks.py", &points)? + run_script(context, "timestamps.py", &points)?;
 
     let holder = File::create(two.point.join("held"))?;
     holder.lock()?;
@@ -69,11 +65,7 @@ fn outage(context: &Context) -> Result<Measurement> {
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
     let node = cluster.process_id(0)?.to_string();
     let arguments = [(&one.point).into(), (&two.point).into(), node.into()];
-    let calls = run_script(
-        context,
-        include_str!("../../scripts/outage_signals.py"),
-        &arguments,
-    )?;
+    let calls = run_script(context, "outage_signals.py", &arguments)?;
     cluster.fsck()?;
     one.stop()?;
     two.stop()?;
@@ -82,10 +74,7 @@ fn outage(context: &Context) -> Result<Measurement> {
 
 /// Returns how many steps passed.
 fn run_script(context: &Context, script: &str, arguments: &[OsString]) -> Result<usize> {
-    let file = context.scratch.join("script.py");
-    std::fs::write(&file, script)?;
-    let arguments = [&[file.into()], arguments].concat();
-    let output = context.bash("two mounts", r#"python3 "$@""#, &arguments, LIMIT)?;
+    let output = context.run_python(script, arguments, LIMIT)?;
     ensure!(
         output.lines().last() == Some("all done"),
         "the script ended early:\n{output}"

@@ -20,19 +20,12 @@ pub(super) const PEAKS: TestCase = TestCase {
 fn run(context: &Context) -> Result<Measurement> {
     // `polyfs up` also uses the port after `first`, so that address is taken last.
     let (second, first) = (free_address()?, free_address()?);
-    let script = include_str!("../../scripts/maintenance_memory.py");
-    std::fs::write(context.scratch.join("measure.py"), script)?;
     let arguments = [
         context.binary.as_path(),
         Path::new(&first),
         Path::new(&second),
     ];
-    let output = context.bash(
-        "measure",
-        r#"python3 measure.py "$@""#,
-        &arguments,
-        PEAKS.limit,
-    )?;
+    let output = context.run_python("maintenance_memory.py", &arguments, PEAKS.limit)?;
     let peaks = Vec::from_iter(output.lines().filter(|it| it.ends_with("CPU s")));
     Ok(Measurement::count(
         peaks.len(),

@@ -52,13 +52,8 @@ fn run(context: &Context) -> Result<Measurement> {
     fs::set_permissions(&token, Permissions::from_mode(0o600))?;
     let one = cluster.mount_with("m1", &["--volume", "web"])?;
     let two = cluster.mount_with("m2", &["--token-file", &token.to_string_lossy()])?;
-    fs::write(
-        context.scratch.join("metrics.py"),
-        include_str!("../../scripts/metrics.py"),
-    )?;
-    let mut script = process::command("python3");
+    let mut script = context.python("metrics.py");
     script
-        .arg("metrics.py")
         .args([&context.binary, &tools, &context.root])
         .arg(free_address()?)
         .args(nodes)
@@ -66,8 +61,7 @@ fn run(context: &Context) -> Result<Measurement> {
         .env(
             "POLYFS_SECRET_FILE",
             cluster.secret_file().context("the cluster has no secret")?,
-        )
-        .current_dir(&context.scratch);
+        );
     let output = process::check("metrics", &mut script, LIMIT)?;
     // The script leaves the cluster without a quorum.
     for index in 0..2 {

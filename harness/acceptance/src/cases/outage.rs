@@ -140,8 +140,7 @@ fn replaced_programs(context: &Context) -> Result<Measurement> {
     let (paused, log) = mount(context, &cluster, "paused", "never")?;
     let other = cluster.mount("other")?;
     let keeper = paused.id().context("the mount has ended")?;
-    let mut python = process::command("python3");
-    python.args(["-c", include_str!("../../scripts/replaced.py")]);
+    let mut python = context.python("replaced.py");
     python.args([&paused.point, &other.point]);
     python.arg(keeper.to_string()).arg(&context.binary);
     let output = process::check("replaced.py", &mut python, REPLACED.limit)?;

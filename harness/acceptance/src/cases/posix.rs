@@ -23,20 +23,20 @@ if [ "$(findmnt -no FSTYPE -T ext4)" != ext4 ]; then
     mount -o loop image ext4
     trap 'umount ext4' EXIT
 fi
-python3 compare.py "$1" "$2" ext4
+python3 -B "$1" "$2" "$3" ext4
 "#;
 
 fn extensions(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    std::fs::write(
-        context.scratch.join("compare.py"),
-        include_str!("../../scripts/posix_extensions.py"),
-    )?;
     let output = context.bash(
         "compare",
         SCRIPT,
-        &[&one.point, &two.point],
+        &[
+            &context.script("posix_extensions.py"),
+            &one.point,
+            &two.point,
+        ],
         Duration::from_secs(240),
     )?;
     one.stop()?;

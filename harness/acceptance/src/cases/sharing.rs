@@ -83,11 +83,8 @@ fn contended(context: &Context) -> Result<Measurement> {
         cluster.mount("m2")?,
         cluster.mount("m3")?,
     ];
-    let file = context.scratch.join("script.py");
-    std::fs::write(&file, include_str!("../../scripts/contended.py"))?;
-    let mut arguments = vec![&file];
-    arguments.extend(mounts.iter().map(|mount| &mount.point));
-    let output = context.bash("three mounts", r#"python3 "$@""#, &arguments, LIMIT)?;
+    let points = mounts.each_ref().map(|mount| &mount.point);
+    let output = context.run_python("contended.py", &points, LIMIT)?;
     let slowest: f64 = output.trim().parse()?;
     ensure!(slowest < TURN_MAX, "somebody waited for {slowest} s");
     cluster.fsck()?;
@@ -100,29 +97,25 @@ fn contended(context: &Context) -> Result<Measurement> {
 
 fn shared(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::whole(&context.binary, &context.scratch, 3)?;
-    let script = include_str!("../../scripts/two-mounts.py");
-    on_two_mounts(context, &cluster, script, "both done", LIMIT)
+    on_two_mounts(context, &cluster, "two-mounts.py", "both done", LIMIT)
 }
 
 /// On one node, so that a change takes less time than a name stays cached.
 fn kernel_caches(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let script = include_str!("../../scripts/kernel_caches.py");
-    on_two_mounts(context, &cluster, script, "all done", LIMIT)
+    on_two_mounts(context, &cluster, "kernel_caches.py", "all done", LIMIT)
 }
 
 /// On one node, so that a rename is short enough to fall between the other mount's lookups.
 fn rename_claims(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let script = include_str!("../../scripts/rename_claims.py");
-    on_two_mounts(context, &cluster, script, "all done", LIMIT)
+    on_two_mounts(context, &cluster, "rename_claims.py", "all done", LIMIT)
 }
 
 /// On one node: it is not about replicas, and each of 100,000 entries would wait for their logs.
 fn limits(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let script = include_str!("../../scripts/limits.py");
-    on_two_mounts(context, &cluster, script, "all done", MANY_LIMIT)
+    on_two_mounts(context, &cluster, "limits.py", "all done", MANY_LIMIT)
 }
 
 /// Runs a script with both mount points as its arguments, whose last line must be this.
@@ -134,10 +127,7 @@ fn on_two_mounts(
     limit: Duration,
 ) -> Result<Measurement> {
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    let file = context.scratch.join("script.py");
-    std::fs::write(&file, script)?;
-    let arguments = [&file, &one.point, &two.point];
-    let output = context.bash("two mounts", r#"python3 "$@""#, &arguments, limit)?;
+    let output = context.run_python(script, &[&one.point, &two.point], limit)?;
     ensure!(
         output.lines().last() == Some(last),
         "it ended early:\n{output}"

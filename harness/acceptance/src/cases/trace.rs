@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use polyfs_processes as process;
 
 use super::cluster::Cluster;
 use super::{Context, Measurement, Requires, TestCase};
@@ -20,18 +21,11 @@ pub(super) const TRACE: TestCase = TestCase {
 
 fn run(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    std::fs::write(
-        context.scratch.join("mount_trace.py"),
-        include_str!("../../scripts/mount_trace.py"),
-    )?;
     let node = cluster.process_id(0)?.to_string();
-    let arguments = [
-        cluster.waypoint.as_ref(),
-        context.binary.as_os_str(),
-        node.as_ref(),
-    ];
-    let script = r#"POLYFS_WAYPOINT=$1 python3 mount_trace.py "${@:2}""#;
-    let output = context.bash("trace", script, &arguments, LIMIT)?;
+    let mut script = context.python("mount_trace.py");
+    script.arg(&context.binary).arg(node);
+    script.env("POLYFS_WAYPOINT", &cluster.waypoint);
+    let output = process::check("trace", &mut script, LIMIT)?;
     let dropped = output.lines().find_map(|it| it.strip_prefix("dropped "));
     Ok(Measurement::new(
         dropped.context("the script printed no count")?.parse()?,

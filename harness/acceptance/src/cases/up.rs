@@ -283,8 +283,7 @@ fn grow(context: &Context) -> Result<Measurement> {
 
 fn no_fuse_clone(context: &Context) -> Result<Measurement> {
     let polyfs = |arguments: &[&str]| {
-        let mut command = process::command("python3");
-        command.args(["-c", include_str!("../../scripts/without_fuse_clone.py")]);
+        let mut command = context.python("without_fuse_clone.py");
         command.arg(&context.binary).args(arguments);
         command
     };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use polyfs_processes as process;
 
 use super::cluster::Cluster;
 use super::{Context, Measurement, Requires, TestCase};
@@ -21,24 +22,11 @@ pub(super) const WATCH: TestCase = TestCase {
 fn run(context: &Context) -> Result<Measurement> {
     let cluster = Cluster::whole(&context.binary, &context.scratch, 3)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    std::fs::write(
-        context.scratch.join("watch.py"),
-        include_str!("../../scripts/watch.py"),
-    )?;
     let worker = one.worker_id()?.to_string();
-    let arguments = [
-        cluster.waypoint.as_ref(),
-        context.binary.as_os_str(),
-        one.point.as_os_str(),
-        two.point.as_os_str(),
-        worker.as_ref(),
-    ];
-    let output = context.bash(
-        "watch",
-        r#"POLYFS_WAYPOINT=$1 python3 watch.py "${@:2}""#,
-        &arguments,
-        LIMIT,
-    )?;
+    let mut script = context.python("watch.py");
+    script.args([&context.binary, &one.point, &two.point]);
+    script.arg(worker).env("POLYFS_WAYPOINT", &cluster.waypoint);
+    let output = process::check("watch", &mut script, LIMIT)?;
     one.kill()?;
     two.stop()?;
     cluster.fsck()?;

@@ -73,10 +73,7 @@ fn directory(context: &Context) -> Result<Measurement> {
         cluster.waypoint.as_ref(),
         secret.as_os_str(),
     ];
-    let script = include_str!("../../../scripts/snapshot_dir.py");
-    std::fs::write(context.scratch.join("snapshot_dir.py"), script)?;
-    let command = r#"python3 snapshot_dir.py "$@""#;
-    context.bash(".snapshots", command, &arguments, LIMIT)?;
+    context.run_python("snapshot_dir.py", &arguments, LIMIT)?;
     cluster.fsck()?;
     Ok(Measurement::count(5, "mounts", "checked"))
 }
