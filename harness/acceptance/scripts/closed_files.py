@@ -4,14 +4,14 @@ Usage: closed_files.py BINARY WAYPOINT NODE_PID EMPTY_DIRECTORY
 """
 
 import os
-import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+
+from testkit.processes import crash, paused, worker
 
 BINARY, WAYPOINT, NODE, SCRATCH = sys.argv[1], sys.argv[2], int(sys.argv[3]), Path(sys.argv[4])
 VOLUMES = {
@@ -45,21 +45,6 @@ def mounted(volume: str, *flags: str) -> Iterator[tuple[Path, subprocess.Popen[s
             subprocess.run(["umount", "-flci", point], check=False)
 
 
-def worker(keeper: subprocess.Popen[str]) -> int:
-    lists = Path(f"/proc/{keeper.pid}/task").glob("*/children")
-    children = [int(pid) for path in lists for pid in path.read_text().split()]
-    return next(pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "polyfs-worker\n")
-
-
-def crash(pid: int) -> None:
-    """Returns when the worker can take no more calls."""
-    os.kill(pid, signal.SIGKILL)
-    deadline = time.monotonic() + LIMIT
-    while Path(f"/proc/{pid}").exists():
-        assert time.monotonic() < deadline, "the keeper did not notice the crash"
-        time.sleep(0.01)
-
-
 def write(directory: Path, sizes: list[int]) -> Files:
     files = {f"f{number}": os.urandom(size) for number, size in enumerate(sizes)}
     for name, data in files.items():
@@ -81,7 +66,7 @@ def survives_a_crash(volume: str) -> None:
     subprocess.run(polyfs("volume", "create", volume, *VOLUMES[volume].split()), check=True)
     with mounted(volume) as (point, keeper), mounted(volume, "--read-only") as (other, _):
         (point / "dir").mkdir()
-        pid = worker(keeper)
+        pid = worker(keeper.pid)
         files = write(point / "dir", [9000, 10, 10, 1_200_000] + [100, 30_000] * 48)
         crash(pid)
         check(other / "dir", files)
@@ -98,14 +83,11 @@ def survives_a_crash_at_the_end_of_the_mount() -> None:
     subprocess.run(polyfs("volume", "create", "last", "--exclusive"), check=True)
     with mounted("last") as (point, keeper):
         (point / "dir").mkdir()
-        pid = worker(keeper)
+        pid = worker(keeper.pid)
         files = write(point / "dir", [100, 30_000] * 20)
-        os.kill(NODE, signal.SIGSTOP)
-        try:
+        with paused(NODE):
             crash(pid)
             keeper.terminate()
-        finally:
-            os.kill(NODE, signal.SIGCONT)
         keeper.wait(LIMIT)
     with mounted("last", "--read-only") as (other, _):
         check(other / "dir", files)

@@ -6,13 +6,14 @@ Usage: held_sync.py MOUNT NODE_PID
 import mmap
 import os
 import re
-import signal
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+
+from testkit.checks import Poller, Timeout
+from testkit.processes import paused
 
 PAGE = mmap.PAGESIZE
 WRITERS = 8
@@ -20,26 +21,14 @@ WRITERS = 8
 HANG_SECONDS = 5
 # A stopped node renews no leases. If this machine stalls for a lease term, every call waits.
 ATTEMPTS = 3
-
-
-def until(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + HANG_SECONDS
-    while not condition():
-        if time.monotonic() > end:
-            raise TimeoutError
-        time.sleep(0.002)
+until = Poller(HANG_SECONDS, 0.002)
 
 
 @contextmanager
 def stopped(node: int) -> Iterator[ThreadPoolExecutor]:
     """Yields threads, which are joined once the node runs again."""
-    with ThreadPoolExecutor(WRITERS) as pool:
-        os.kill(node, signal.SIGSTOP)
-        try:
-            until(lambda: "(stopped)" in Path(f"/proc/{node}/status").read_text())
-            yield pool
-        finally:
-            os.kill(node, signal.SIGCONT)
+    with ThreadPoolExecutor(WRITERS) as pool, paused(node):
+        yield pool
 
 
 def open_requests() -> int:
@@ -61,13 +50,13 @@ def sizes_during_sync(path: Path, size: int, node: int) -> None:
         # A close starts write-back. Unlike fsync, it leaves the inode's lock free, which SEEK_END takes.
         close = pool.submit(os.close, os.dup(fd))
         # It also waits for that while the mount believes that space is low.
-        until(lambda: close.done() or open_requests() == 1)
+        until("write-back starts", lambda: close.done() or open_requests() == 1)
         seek = pool.submit(os.lseek, fd, 0, os.SEEK_END)
-        until(seek.done)
+        until("SEEK_END returns", seek.done)
         sync = pool.submit(os.fsync, fd)
-        until(lambda: open_requests() == (1 if close.done() else 2))
+        until("fsync waits", lambda: open_requests() == (1 if close.done() else 2))
         stat = pool.submit(os.fstat, fd)
-        until(stat.done)
+        until("fstat returns", stat.done)
         assert not sync.done(), "the sync was not held up"
     close.result()
     sync.result()
@@ -92,7 +81,7 @@ def parallel_direct_writes(path: Path, node: int) -> None:
             pool.submit(os.pwrite, fd, page, index * PAGE)
             for index, page in enumerate(pages)
         ]
-        until(lambda: open_requests() == WRITERS)
+        until("all writes wait", lambda: open_requests() == WRITERS)
         assert not any(it.done() for it in writes), (
             "a write returned before it was durable"
         )
@@ -110,7 +99,7 @@ def main() -> None:
             try:
                 test(Path(sys.argv[1], f"{test.__name__}{attempt}"), int(sys.argv[2]))
                 break
-            except TimeoutError:
+            except Timeout:
                 if attempt == ATTEMPTS:
                     raise
         print("ok", test.__name__, flush=True)

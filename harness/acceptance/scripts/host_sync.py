@@ -22,6 +22,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
+from testkit.checks import Poller
+from testkit.commands import start
+from testkit.processes import children, name_of
+
 PART, BINARY, WAYPOINT, SCRATCH, *NODE = sys.argv[1:]
 DATA = os.urandom(200_000)
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -34,17 +38,11 @@ SHELL = subprocess.Popen(
 # The kernel's own method, and the one for kernels before 6.18.
 METHODS = ("", "page") if NODE else ("",)
 HAS_SYNCFS = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 18)
+until = Poller(60, 0.05)
 
 
 def polyfs(*words: str) -> None:
     subprocess.run([BINARY, *words], check=True, timeout=60)
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.05)
 
 
 def error_of(result: int) -> int:
@@ -57,25 +55,8 @@ class Mount:
     def __init__(self, method: str, *flags: str, prefix: tuple[str, ...] = ()) -> None:
         self.point = Path(tempfile.mkdtemp(dir=SCRATCH))
         self.log = self.point.with_suffix(".log")
-        command = [
-            *prefix,
-            BINARY,
-            "mount",
-            str(self.point),
-            "--waypoint",
-            WAYPOINT,
-            "--wait",
-            "90",
-            *flags,
-        ]
-        with self.log.open("w") as log:
-            environment = {**os.environ, "POLYFS_MOUNT_SYNC": method}
-            self.keeper = subprocess.Popen(
-                command, stdout=subprocess.PIPE, stderr=log, env=environment
-            )
-        assert self.keeper.stdout and self.keeper.stdout.readline(), (
-            self.log.read_text()
-        )
+        command = [*prefix, BINARY, "mount", str(self.point), "--waypoint", WAYPOINT, "--wait", "90", *flags]
+        self.keeper = start(*command, log=self.log, env={**os.environ, "POLYFS_MOUNT_SYNC": method})
         table = Path(f"/proc/{self.keeper.pid}/mountinfo").read_text().splitlines()
         [line] = [line.split() for line in table if f" {self.point} " in line]
         self.device, (self.type, self.source) = line[2], line[-3:-1]
@@ -107,9 +88,7 @@ class Mount:
         until(text, lambda: text in self.log.read_text())
 
     def children(self) -> dict[str, int]:
-        lists = Path(f"/proc/{self.keeper.pid}/task").glob("*/children")
-        pids = [int(pid) for path in lists for pid in path.read_text().split()]
-        return {Path(f"/proc/{pid}/comm").read_text().strip(): pid for pid in pids}
+        return {name_of(pid): pid for pid in children(self.keeper.pid)}
 
     def signal_worker(self, number: signal.Signals) -> None:
         os.kill(self.children()["polyfs-worker"], number)

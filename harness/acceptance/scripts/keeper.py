@@ -19,67 +19,29 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
+
+from testkit import processes
+from testkit.checks import Poller, fails
+from testkit.commands import Done, capture
+from testkit.processes import crash, paused
 
 HERE, THERE, BINARY, CONFIG = (Path(sys.argv[index]) for index in (2, 3, 5, 6))
 KEEPER, NODE = int(sys.argv[4]), int(sys.argv[7])
 POLYFS = BINARY.resolve()
 LIMIT = 60
 finished = threading.Event()
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + LIMIT
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.02)
-
-
-def status(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/status").read_text(errors="replace")
-    return ""
-
-
-def worker() -> int:
-    def workers() -> list[int]:
-        texts = {int(pid): status(int(pid)) for pid in os.listdir("/proc") if pid.isdigit()}
-        return [pid for pid, text in texts.items() if f"PPid:\t{KEEPER}\n" in text and "polyfs-worker" in text]
-
-    until(lambda: len(workers()) == 1)
-    return workers()[0]
-
-
-def crash(pid: int) -> None:
-    os.kill(pid, signal.SIGKILL)
-    until(lambda: not status(pid))
-
-
-def fails(code: int, call: Callable[..., object], *arguments: object) -> None:
-    found: int | None = None
-    try:
-        call(*arguments)
-    except OSError as error:
-        found = error.errno
-    assert found == code, f"errno {found} instead of {code}"
+until = Poller(LIMIT, 0.02)
+worker = partial(processes.worker, KEEPER)
 
 
 def create(path: Path, flags: int = 0) -> int:
     return os.open(path, os.O_RDWR | os.O_CREAT | flags, 0o644)
 
 
-def polyfs(command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([POLYFS, command, HERE], capture_output=True, text=True, check=False)
-
-
-@contextlib.contextmanager
-def paused(pid: int) -> Iterator[None]:
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        until(lambda: "State:\tT" in status(pid))
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
+def polyfs(command: str) -> Done:
+    return capture(POLYFS, command, HERE)
 
 
 @contextlib.contextmanager
@@ -117,7 +79,7 @@ class Database:
 
     def await_commits(self) -> None:
         wanted = len(self.committed) + 3
-        until(lambda: len(self.committed) >= wanted)
+        until("three commits", lambda: len(self.committed) >= wanted)
 
     def verify(self) -> None:
         database = sqlite3.connect(THERE / self.mode, LIMIT)
@@ -199,7 +161,7 @@ def a_blocked_invalidation_does_not_hang_the_mount() -> None:
 def stopping_the_keeper_pauses_the_worker() -> None:
     pid = worker()
     with paused(KEEPER):
-        until(lambda: "State:\tT" in status(pid))
+        processes.await_stop(pid)
     os.listdir(HERE)
 
 
@@ -273,7 +235,7 @@ def handles_locks_and_waits_are_kept() -> None:
     copy, before = Path(shutil.copy(POLYFS, BINARY.with_name("next"))), worker()
     install(copy)
     os.kill(KEEPER, signal.SIGUSR2)
-    until(lambda: not status(before))
+    processes.await_exit(before)
     assert copy.samefile(f"/proc/{worker()}/exe")
     refuse_upgrades()
     reload()

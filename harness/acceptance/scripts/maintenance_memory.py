@@ -10,23 +10,16 @@ import sys
 import time
 from pathlib import Path
 
+from testkit.checks import Poller
+from testkit.commands import Program
+
 POLYFS, FIRST, SECOND = sys.argv[1:]
 FILES = int(os.environ.get("POLYFS_FILES", "300000"))
 TREE, PER_DIRECTORY = 10_000, 500
 LIMIT_MB = 150
 os.environ["POLYFS_WAYPOINT"] = FIRST
-
-
-def run(words: str) -> str:
-    return subprocess.check_output([POLYFS, *words.split()], text=True)
-
-
-def start(words: str, ready: str) -> "subprocess.Popen[str]":
-    child = subprocess.Popen(
-        [POLYFS, *words.split()], stdout=subprocess.PIPE, text=True
-    )
-    assert child.stdout and any(ready in line for line in child.stdout), words
-    return child
+polyfs = Program(POLYFS)
+until = Poller(1200, 1)
 
 
 def measure(words: str) -> str:
@@ -46,44 +39,26 @@ def fill() -> None:
         os.mkdir(f"mnt/{directory}")
         for number in range(PER_DIRECTORY):
             open(f"mnt/{directory}/file-{number}", "x").close()
-    run("snapshot create default tree")
+    polyfs("snapshot create default tree")
     for number in range(1, FILES // TREE):
-        run(f"volume clone default@tree copy{number}")
+        polyfs(f"volume clone default@tree copy{number}")
 
 
-def check_unusable_directory() -> None:
-    done = subprocess.run(
-        [POLYFS, "fsck"],
-        env={**os.environ, "TMPDIR": os.path.abspath("missing")},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 1 and "set TMPDIR" in done.stderr, done
-
-
-def await_second_copy() -> None:
-    for _ in range(1200):
-        done = subprocess.run(
-            [POLYFS, "status", "--json"], capture_output=True, check=False
-        )
-        status = json.loads(done.stdout)
-        counts = [node["replicas"] for node in status["nodes"]]
-        if len(counts) == 2 and counts[0] == counts[1] and not status["moves"]:
-            return
-        time.sleep(1)
-    raise SystemExit("the second node did not get all replicas")
+def has_second_copy() -> bool:
+    status = polyfs.json("status")
+    counts = [node["replicas"] for node in status["nodes"]]
+    return len(counts) == 2 and counts[0] == counts[1] and not status["moves"]
 
 
 os.mkdir("mnt")
-servers = [start(f"up mnt --data one --listen {FIRST} --metadata deferred", "mounted")]
+servers = [polyfs.start(f"up mnt --data one --listen {FIRST} --metadata deferred", log=None, ready="mounted")]
 try:
     fill()
     assert json.loads(measure("fsck --json"))["inodes"] > FILES
-    check_unusable_directory()
+    polyfs("fsck", 1, "set TMPDIR", env={**os.environ, "TMPDIR": os.path.abspath("missing")})
     # With two nodes only one votes, so the other alone has lost the quorum.
-    servers.append(start(f"node --data two --listen {SECOND}", "ready"))
-    await_second_copy()
+    servers.append(polyfs.start(f"node --data two --listen {SECOND}", log=None, ready="ready"))
+    until("the second node has all replicas", has_second_copy)
 finally:
     for server in reversed(servers):
         server.terminate()

@@ -16,9 +16,11 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from testkit.checks import Poller
+from testkit.commands import run
 
 POLYFS, TOOLS, REPOSITORY, PROMETHEUS = sys.argv[1:5]
 NODES = [word.split("=")[0] for word in sys.argv[5:]]
@@ -27,21 +29,7 @@ RULES = Path(REPOSITORY, "contrib/monitoring/alerts.yml")
 DASHBOARD = RULES.with_name("grafana-dashboard.json")
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 SIZE = 1 << 20
-
-
-def run(*command: str, text: str = "") -> str:
-    done = subprocess.run(
-        command, input=text, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done
-    return done.stdout
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.3)
+until = Poller(90, 0.3)
 
 
 def scrape(node: int, suffix: str = "") -> str:
@@ -233,12 +221,7 @@ def check_top() -> None:
         return [holder["pid"] for lock in top()["locks"] for holder in lock["holders"]]
 
     def retry() -> bool:
-        assert (
-            subprocess.run(
-                ["flock", "--nonblock", f"m2/{name}", "true"], check=False
-            ).returncode
-            == 1
-        )
+        assert subprocess.call(["flock", "--nonblock", f"m2/{name}", "true"]) == 1
         return holders() == [os.getpid()]
 
     until("top shows writes", is_busy)

@@ -18,6 +18,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from testkit.commands import Done, capture
+from testkit.processes import WORKER, children, name_of
+
 BINARY, WAYPOINT, SCRATCH = sys.argv[1], sys.argv[2], Path(sys.argv[3])
 # Too large for an inode, so saving it takes more round trips than a rename.
 NEW = os.urandom(200_000)
@@ -26,10 +29,7 @@ AT_FDCWD, RENAME_EXCHANGE = -100, 2
 
 def worker(keeper: subprocess.Popen[str]) -> int:
     """The ID of the process that serves a mount's requests."""
-    lists = Path(f"/proc/{keeper.pid}/task").glob("*/children")
-    children = [int(pid) for path in lists for pid in path.read_text().split()]
-    names = {Path(f"/proc/{pid}/comm").read_text().strip(): pid for pid in children}
-    return names.get("polyfs-worker", keeper.pid)
+    return next((pid for pid in children(keeper.pid) if name_of(pid) == WORKER), keeper.pid)
 
 
 def crash(keeper: subprocess.Popen[str]) -> None:
@@ -60,8 +60,8 @@ def mounted(*flags: str) -> Iterator[tuple[Path, subprocess.Popen[str]]]:
             subprocess.run(["umount", "-flci", point], check=False)
 
 
-def polyfs_sync(path: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([BINARY, "sync", path], capture_output=True, text=True, check=False)
+def polyfs_sync(path: Path) -> Done:
+    return capture(BINARY, "sync", path)
 
 
 def create(path: Path, flags: int = 0) -> int:

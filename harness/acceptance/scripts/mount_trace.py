@@ -7,23 +7,25 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from testkit.checks import Poller
+from testkit.commands import capture, kill, logs_on_failure
+from testkit.processes import paused
+
 POLYFS, NODE = sys.argv[1], int(sys.argv[2])
 OUT, ERR = Path("calls.out"), Path("calls.err")
 CONTENT = b"confidential"
 NOBODY = 65534
+until = Poller(60, 0.05)
 
 
 def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, OUT.read_text()[-4000:] + ERR.read_text()
-        time.sleep(0.05)
+    with logs_on_failure(f"{OUT} {ERR}", 20):
+        until("the trace's output", condition)
 
 
 @contextmanager
@@ -37,8 +39,7 @@ def mounted(name: str, *flags: str) -> Iterator[Path]:
         assert keeper.stdout and keeper.stdout.readline().startswith(b"mounted")
         yield point
     finally:
-        keeper.kill()
-        keeper.wait()
+        kill(keeper)
         subprocess.run(["umount", "-flci", point], capture_output=True, check=False)
 
 
@@ -53,18 +54,7 @@ def trace(path: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
         process.terminate()
         assert process.wait(60) == 0, ERR.read_text()
     finally:
-        process.kill()
-        process.wait()
-
-
-@contextmanager
-def paused(pid: int) -> Iterator[None]:
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        wait_for(lambda: "State:\tT" in Path(f"/proc/{pid}/status").read_text())
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
+        kill(process)
 
 
 def events(**fields: object) -> list[Any]:
@@ -78,25 +68,16 @@ def expect(**fields: object) -> Any:
 
 
 def refused_in_container(point: Path) -> None:
-    command = ["unshare", "--pid", "--kill-child", POLYFS, "trace", str(point)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = capture("unshare", "--pid", "--kill-child", POLYFS, "trace", point, limit=60)
     assert done.returncode == 1 and "not from another container" in done.stderr, done
 
 
 def refused(path: Path, message: str, user: int = 0) -> None:
     # Another user may be unable to reach the binary by its path.
     with open(POLYFS, "rb") as binary:
-        done = subprocess.run(
-            ["polyfs", "trace", path],
-            executable=f"/proc/self/fd/{binary.fileno()}",
-            pass_fds=[binary.fileno()],
-            user=user,
-            cwd="/",
-            env={},
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
+        fd = binary.fileno()
+        done = capture(
+            "polyfs", "trace", path, executable=f"/proc/self/fd/{fd}", pass_fds=[fd], user=user, cwd="/", env={}, limit=60
         )
     assert done.returncode == 1 and message in done.stderr and not done.stdout, done
 

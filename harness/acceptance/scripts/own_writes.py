@@ -6,18 +6,19 @@ Usage: own_writes.py MOUNT_A MOUNT_B WORKER_PID_OF_B
 import ctypes
 import mmap
 import os
-import signal
 import sys
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from testkit.checks import Poller
+from testkit.processes import paused
 
 PAGE = mmap.PAGESIZE
 PAGES = 256
 LIBC = ctypes.CDLL(None, use_errno=True)
 # A machine that stalls for a lease term makes the mount drop its pages.
 ATTEMPTS = 3
+until = Poller(30, 0.001)
 
 
 def missing_pages(mapping: mmap.mmap) -> int:
@@ -113,13 +114,6 @@ def truncation_and_direct_writes_show(a: Path, _b: Path) -> None:
     assert os.pread(fd, 4 * PAGE, 0) == b"o".ljust(3 * PAGE, b"\0") + b"own"
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
-
-
 def read_overtakes_write(a: Path, b: Path) -> None:
     """A write stalls on a fault in its buffer. Its first page is dropped and read again before WRITE is sent."""
     (b / "source").write_bytes(b"n" * 2 * PAGE)
@@ -134,15 +128,11 @@ def read_overtakes_write(a: Path, b: Path) -> None:
     # The kernel stores this mtime, so the next read drops all pages.
     os.fsync(fd)
     os.utime(fd, ns=(1, 1))
-    worker = int(sys.argv[3])
     with ThreadPoolExecutor(1) as writer:
-        os.kill(worker, signal.SIGSTOP)
-        try:
+        with paused(int(sys.argv[3])):
             write = writer.submit(os.pwrite, fd, buffer, 4 * PAGE)
-            until(lambda: mapping[4 * PAGE] == ord("n"))
+            until("the first page is copied", lambda: mapping[4 * PAGE] == ord("n"))
             os.pread(fd, 1, 4 * PAGE)
-        finally:
-            os.kill(worker, signal.SIGCONT)
         assert write.result() == 2 * PAGE
     assert os.pread(fd, 2 * PAGE, 4 * PAGE) == b"n" * 2 * PAGE
 

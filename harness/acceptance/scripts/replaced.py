@@ -5,11 +5,12 @@ Usage: replaced.py MOUNT OTHER_MOUNT KEEPER_PID BINARY
 
 import fcntl
 import os
-import signal
 import subprocess
 import sys
 import time
 from pathlib import Path
+
+from testkit.processes import crash, paused, worker
 
 HERE, THERE, KEEPER, BINARY = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
 SESSION_EXPIRY = 13
@@ -56,11 +57,6 @@ class Program:
         self.process.communicate()
 
 
-def worker() -> int:
-    children = [pid for path in Path(f"/proc/{KEEPER}/task").glob("*/children") for pid in path.read_text().split()]
-    return next(int(pid) for pid in children if Path(f"/proc/{pid}/comm").read_text().strip() == "polyfs-worker")
-
-
 def append(path: Path) -> None:
     with path.open("a") as file:
         file.write("line\n")
@@ -88,9 +84,7 @@ def main() -> None:
     database.must("table = open('table', 'w+b', 0); table.write(b'a' * 4096); os.fsync(table.fileno())")
     database.must("pages = mmap.mmap(table.fileno(), 4096); pages[:5] = b'stale'")
 
-    paused = worker()
-    os.kill(paused, signal.SIGSTOP)
-    try:
+    with paused(worker(KEEPER)):
         time.sleep(SESSION_EXPIRY)
         for program in database, container, sessions:
             (program.there / "file").write_text("new")
@@ -98,8 +92,6 @@ def main() -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
         append(log.there / "file")
         os.truncate(rotated.there / "file", 0)
-    finally:
-        os.kill(paused, signal.SIGCONT)
 
     assert database.run("pages.flush()") == "5"
     assert (database.there / "table").read_bytes() == b"a" * 4096
@@ -108,10 +100,7 @@ def main() -> None:
         if step == "reload":
             reload()
         elif step == "crash":
-            crashed = worker()
-            os.kill(crashed, signal.SIGKILL)
-            while Path(f"/proc/{crashed}").exists():
-                time.sleep(0.02)
+            crash(worker(KEEPER))
         fenced = [program.name for program in replaced + sharers if program.is_fenced()]
         assert fenced == [program.name for program in replaced], f"fenced after the {step}: {fenced}"
         print("ok", step)

@@ -11,10 +11,12 @@ import stat
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
+
+from testkit.checks import Poller, errno_of, fails
+from testkit.commands import capture, run
+from testkit.processes import WORKER, command_lines, name_of
 
 BINARY, WAYPOINT, SECRET = sys.argv[1:]
 BIG = os.urandom(5 << 20)
@@ -22,12 +24,7 @@ LIVE = Path("live")
 SNAPSHOTS = LIVE / ".snapshots"
 ONE = SNAPSHOTS / "one"
 mounted: list[str] = []
-
-
-def run(*words: str | Path, user: int | None = None) -> str:
-    done = subprocess.run(words, capture_output=True, text=True, check=False, user=user, group=user)
-    assert done.returncode == 0, done
-    return done.stdout
+until = Poller(60, 0.05)
 
 
 def polyfs(line: str) -> str:
@@ -40,26 +37,6 @@ def mount(point: str, flags: str) -> Path:
     polyfs(f"mount {Path(point).absolute()} {flags} --daemon --log-file {point}.log")
     mounted.append(point)
     return Path(point, ".snapshots")
-
-
-def error(call: Callable[..., object], *arguments: object) -> int | None:
-    try:
-        call(*arguments)
-    except OSError as failure:
-        return failure.errno
-    return None
-
-
-def fails(expected: int, call: Callable[..., object], *arguments: object) -> None:
-    found = error(call, *arguments)
-    assert found == expected, (call, arguments, found)
-
-
-def until(check: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not check():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def tree(top: Path) -> list[str]:
@@ -99,8 +76,8 @@ def undelete() -> None:
     assert os.getxattr(LIVE / "big", "user.colour") == b"red"
     assert (LIVE / "hard").read_text() == (ONE / "soft").read_text() == "dir/small"
     assert (ONE / "hard").samefile(ONE / "dir/small")
-    assert run("cat", ONE / "shared", user=1234) == "shared"
-    assert "Permission denied" in run("sh", "-c", f"! LC_ALL=C cat {ONE}/private 2>&1", user=1234)
+    assert run("cat", ONE / "shared", user=1234, group=1234) == "shared"
+    assert "Permission denied" in run("sh", "-c", f"! LC_ALL=C cat {ONE}/private 2>&1", user=1234, group=1234)
     Path("bound").mkdir()
     container = "mount --bind live bound && cat bound/.snapshots/one/hard"
     assert run("unshare", "-mpf", "sh", "-c", container) == "dir/small"
@@ -180,7 +157,7 @@ def backups_stay_hidden() -> None:
     assert (mount("guest", "--token-file token --volume db@two").parent / "later").is_dir()
     Path("spy").mkdir()
     words = f"mount spy --token-file token --volume db@{names[2]} --daemon --waypoint {WAYPOINT}"
-    refused = subprocess.run([BINARY, *words.split()], capture_output=True, text=True, check=False)
+    refused = capture(BINARY, *words.split())
     assert refused.returncode != 0 and names[2] in refused.stderr, refused
     polyfs(f"volume export db@{names[2]} restored --path dir/small")
     assert run("find", "restored", "-type", "f") == "restored/dir/small\n"
@@ -188,19 +165,14 @@ def backups_stay_hidden() -> None:
 
 
 def worker() -> int | None:
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            is_worker = (process / "comm").read_bytes() == b"polyfs-worker\n"
-            if is_worker and bytes(LIVE.absolute()) in (process / "cmdline").read_bytes().split(b"\0"):
-                return int(process.name)
-    return None
+    return next((pid for pid, words in command_lines() if str(LIVE.absolute()) in words and name_of(pid) == WORKER), None)
 
 
 def crash() -> None:
     old = worker()
     assert old is not None
     os.kill(old, signal.SIGKILL)
-    until(lambda: worker() not in (None, old))
+    until("a new worker", lambda: worker() not in (None, old))
 
 
 def while_in_use(disturb: Callable[[], object]) -> None:
@@ -221,10 +193,10 @@ def removal_and_option() -> None:
     fails(errno.ENOENT, os.stat, ONE / "big")
     polyfs("snapshot create db@one")
     assert (ONE / "later").is_dir()
-    until(lambda: error(os.pread, removed, 4096, 0) == errno.ESTALE)
+    until("a stale file", lambda: errno_of(os.pread, removed, 4096, 0) == errno.ESTALE)
     polyfs("volume set db --snapshot-dir off")
     fails(errno.ENOENT, os.stat, ONE)
-    until(lambda: not SNAPSHOTS.exists() and error(os.pread, hidden, 4096, 0) == errno.ESTALE)
+    until("hidden snapshots", lambda: not SNAPSHOTS.exists() and errno_of(os.pread, hidden, 4096, 0) == errno.ESTALE)
     os.close(removed)
     os.close(hidden)
     polyfs("volume set db --snapshot-dir")
@@ -237,21 +209,21 @@ def removal_and_option() -> None:
 
 def web_server() -> None:
     def may_read(path: Path) -> bool:
-        return run("sh", "-c", f"cat {path} || true", user=33) == "hidden"
+        return run("sh", "-c", f"cat {path} || true", user=33, group=33) == "hidden"
 
     polyfs("volume create www --uid 33 --gid 33 --snapshot-dir root")
     snapshots = mount("www", "--volume www")
     Path("www/key").write_text("hidden")
     os.mknod("www/null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
     polyfs("snapshot schedule www yearly:2")
-    until(snapshots.exists)
+    until("a scheduled snapshot", snapshots.exists)
     taken = next(snapshots.iterdir())
     assert re.fullmatch(r"auto-365d-\d{8}T\d{6}Z-[0-9a-f]{16}", taken.name), taken
     assert not may_read(taken / "key")
     polyfs("volume set www --snapshot-dir on")
-    until(lambda: may_read(taken / "key"))
+    until("access", lambda: may_read(taken / "key"))
     polyfs("volume set www --snapshot-dir root")
-    until(lambda: not may_read(taken / "key"))
+    until("a refusal", lambda: not may_read(taken / "key"))
     # Root's read fills the kernel's caches.
     assert (taken / "key").read_text() == "hidden"
     assert not may_read(taken / "key")

@@ -12,16 +12,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from testkit.checks import Poller
+from testkit.commands import capture, kill, logs_on_failure, stop
+
 POLYFS, ONE, TWO = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
 OUT, ERR = Path("watch.out"), Path("watch.err")
 RESUME = ["--json", "--cursor", "cursor"]
+until = Poller(60, 0.02)
 
 
 def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, OUT.read_text() + ERR.read_text()
-        time.sleep(0.02)
+    with logs_on_failure(f"{OUT} {ERR}", 100):
+        until("the watcher's output", condition)
 
 
 @contextmanager
@@ -33,8 +35,7 @@ def watch(*arguments: str) -> Iterator["subprocess.Popen[bytes]"]:
         wait_for(lambda: "watching" in ERR.read_text())
         yield process
     finally:
-        process.kill()
-        process.wait()
+        kill(process)
 
 
 def events() -> set[str]:
@@ -50,7 +51,7 @@ def expect(*wanted: str) -> None:
 
 
 def polyfs(code: int, message: str, *arguments: str) -> None:
-    done = subprocess.run([POLYFS, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    done = capture(POLYFS, *arguments, limit=60)
     assert done.returncode == code and message in done.stderr, done
 
 
@@ -79,8 +80,7 @@ def resume() -> None:
     polyfs(1, "repeats this event", "watch", "default", *RESUME, "--exec", "false")
     with watch("default", *RESUME) as process:
         expect("removed old/sub/file", "removed old", "created new", "attributes new/kept")
-        process.terminate()
-        assert process.wait(60) == 0
+        stop(process)
 
 
 def odd_names() -> None:

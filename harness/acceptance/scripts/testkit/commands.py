@@ -76,12 +76,12 @@ def start(*command: Word, log: str | Path | None = "log", ready: str = "", **opt
     return server
 
 
-def stop(process: Process, limit: float = 60) -> None:
+def stop(process: subprocess.Popen[Any], limit: float = 60) -> None:
     process.terminate()
     assert process.wait(limit) == 0, process
 
 
-def kill(*processes: "subprocess.Popen[Any]") -> None:
+def kill(*processes: subprocess.Popen[Any]) -> None:
     """Ends them one after the other."""
     for process in processes:
         process.kill()
