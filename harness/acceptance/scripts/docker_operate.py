@@ -8,7 +8,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from docker_hosts import STACKS, Host, network
+from docker_hosts import Host, network
+from manual import code_block
 from testkit.checks import passed, timed
 from testkit.commands import Done, output
 from testkit.machines import sh, until
@@ -19,19 +20,11 @@ SUDO = 'sudo() { if [ "$1" = polyfs ]; then "$@"; else on_host "$@"; fi; }\n'
 RUN = "docker run --network none"
 SHARED = "--mount source=shared,target=/data,volume-driver=polyfs"
 AGENT_LOG = "docker logs $(docker ps -lq -f name=polyfs_agent) 2>&1"
+documented = partial(code_block, ["docker-operations.md"])
 
 
 def as_user(host: Host, script: str) -> Done:
     return host.attempt(SUDO + script)
-
-
-def documented(heading: str) -> str:
-    """The first block of commands under a heading."""
-    text = (STACKS.parent / "docs/guides/docker-operations.md").read_text()
-    section = text.split(f"# {heading}\n")[1].split("\n#")[0]
-    block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)
-    assert block, heading
-    return block[1]
 
 
 def problems(host: Host) -> list[tuple[str, str, str | None]]:

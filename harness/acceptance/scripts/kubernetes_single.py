@@ -28,7 +28,7 @@ from kubernetes_cluster import (
     request,
     run_in,
 )
-from testkit.checks import passed, timed
+from testkit.checks import Poller, passed, timed
 from testkit.commands import output
 from testkit.machines import attempt, sh, until
 
@@ -370,10 +370,7 @@ def claims(node: Node) -> None:
         for name in names[:2]:
             request("POST", "namespaces/default/pods", pod(name, name))
         # The finalizer is on a claim only while its volume is being created.
-        deadline = time.monotonic() + 200
-        while "polyfs/volume" not in json.dumps(request("GET", path)):
-            assert time.monotonic() < deadline, "no claim is being provisioned"
-            time.sleep(0.02)
+        Poller(200, 0.02)("a claim is being provisioned", lambda: "polyfs/volume" in json.dumps(request("GET", path)))
         time.sleep(0.1 * batch)
         kill_agent(node)
         for name in names[5:]:
