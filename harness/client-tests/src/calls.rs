@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_schema::vfs::{
+    Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode, Reply,
+};
 
 /// An open file.
 pub(crate) type File = (Ino, Handle);
@@ -40,6 +42,17 @@ pub(crate) fn write((ino, handle): File, offset: Option<u64>, data: Bytes) -> Ca
     }
 }
 
+/// The kernel's write-back of a file's first page, which a process has changed through a mapping.
+pub(crate) fn write_mapped((ino, handle): File, page: &[u8]) -> Call {
+    Call::Write {
+        ino,
+        handle,
+        offset: Some(0),
+        data: Bytes::copy_from_slice(page),
+        mapped: true,
+    }
+}
+
 pub(crate) fn read((ino, handle): File, offset: u64, size: u32) -> Call {
     Call::Read {
         ino,
@@ -55,6 +68,18 @@ pub(crate) fn fsync(ino: Ino, handle: Option<Handle>) -> Call {
         handle,
         data_only: false,
     }
+}
+
+pub(crate) fn fdatasync(ino: Ino, handle: Option<Handle>) -> Call {
+    Call::Sync {
+        ino,
+        handle,
+        data_only: true,
+    }
+}
+
+pub(crate) fn flush((ino, handle): File, owner: LockOwner) -> Call {
+    Call::Flush { ino, handle, owner }
 }
 
 pub(crate) fn release((ino, handle): File) -> Call {
@@ -83,9 +108,57 @@ pub(crate) fn truncate(ino: Ino, size: u64) -> Call {
     }
 }
 
+pub(crate) fn make(dir: Ino, name: impl Into<Vec<u8>>, kind: FileKind) -> Call {
+    let (name, new) = (name.into(), new_inode(kind, 0o755));
+    Call::Make { dir, name, new }
+}
+
+pub(crate) fn lookup(dir: Ino, name: impl Into<Vec<u8>>) -> Call {
+    let name = name.into();
+    Call::Lookup { dir, name }
+}
+
 pub(crate) fn unlink(dir: Ino, name: &str) -> Call {
     let name = name.into();
     Call::Unlink { dir, name }
+}
+
+pub(crate) fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Call {
+    Call::Rename {
+        dir: from.0,
+        name: from.1.into(),
+        to_dir: to.0,
+        to_name: to.1.into(),
+        mode,
+        victim: None,
+    }
+}
+
+pub(crate) const fn range(start: u64, end: u64, kind: LockKind) -> LockRange {
+    LockRange {
+        start,
+        end,
+        kind,
+        pid: 1,
+    }
+}
+
+pub(crate) const fn set_lock(ino: Ino, owner: LockOwner, lock: LockRange, wait: bool) -> Call {
+    Call::SetLock {
+        ino,
+        owner,
+        lock,
+        wait,
+    }
+}
+
+pub(crate) const fn unlock(ino: Ino, owner: LockOwner, start: u64, end: u64) -> Call {
+    Call::Unlock {
+        ino,
+        owner,
+        start,
+        end,
+    }
 }
 
 #[track_caller]

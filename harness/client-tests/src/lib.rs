@@ -1,6 +1,6 @@
 //! Tests of features that span the client, the region leaders and the master.
 //!
-//! They use only the client's public interface. Those in `scripted` run it against scripted regions instead.
+//! They use only the client's public interface. Those in `scripted` also script outages, losses and wrong responses.
 #![cfg(test)]
 #![expect(clippy::cast_possible_truncation, reason = "the cluster is a toy")]
 

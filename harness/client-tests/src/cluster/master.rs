@@ -10,6 +10,7 @@ use polyfs_schema::snapshot::{
     Era, EraNotice, NewSnapshot, SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra,
 };
 use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::FsStats;
 
 use super::{MILLISECOND, ROOT, VOLUME};
 
@@ -19,7 +20,10 @@ pub(crate) struct Master {
     pub low_on_space: bool,
     /// The snapshot notices that mounts have acknowledged.
     pub acknowledged: Vec<EraNotice>,
-    pub(super) map: Vec<RegionLine>,
+    /// New sessions are refused.
+    pub is_volume_removed: bool,
+    pub map: Vec<RegionLine>,
+    pub map_version: u64,
     pub(super) ended: BTreeSet<SessionId>,
     pub(super) snapshot_result: Option<Result<VolumeEra, SnapshotError>>,
     /// The mount of each session, from session 1.
@@ -35,12 +39,17 @@ impl Master {
         self.snapshot = None;
     }
 
+    /// The number of sessions that were opened.
+    pub(crate) const fn sessions(&self) -> usize {
+        self.mounts.len()
+    }
+
     pub(super) fn mount_of(&self, session: SessionId) -> usize {
         self.mounts[session.0 as usize - 1]
     }
 
     /// Ends all sessions of a mount, and returns the latest.
-    pub(super) fn end_sessions_of(&mut self, mount: usize) -> SessionId {
+    pub(crate) fn end_sessions_of(&mut self, mount: usize) -> SessionId {
         let ids = (1..).map(SessionId).zip(&self.mounts);
         let own = Vec::from_iter(ids.filter(|it| *it.1 == mount).map(|it| it.0));
         self.ended.extend(&own);
@@ -48,12 +57,18 @@ impl Master {
     }
 
     pub(super) fn respond(&mut self, mount: usize, request: MasterRequest) -> MasterReply {
-        // Regions never merge, so their number only rises.
-        let version = self.map.len() as u64;
+        let version = self.map_version;
         match request {
+            MasterRequest::OpenSession { .. } if self.is_volume_removed => MasterReply::NoVolume,
             MasterRequest::OpenSession { read_only, .. } => self.open_session(mount, read_only),
             MasterRequest::CloseSession { .. } => MasterReply::Closed,
-            MasterRequest::Map => MasterReply::Map {
+            MasterRequest::SetPatient { .. } => MasterReply::PatientSet,
+            MasterRequest::Stats => MasterReply::Stats(FsStats::default()),
+            MasterRequest::MapSince { version: known } if known == version => {
+                let lines = Vec::new();
+                MasterReply::Map { version, lines }
+            }
+            MasterRequest::Map | MasterRequest::MapSince { .. } => MasterReply::Map {
                 version,
                 lines: self.map.clone(),
             },
@@ -63,11 +78,12 @@ impl Master {
             MasterRequest::Renew { session, .. } if self.ended.contains(&session) => {
                 MasterReply::SessionOver
             }
-            _ => MasterReply::Renewed {
-                renewal: Renewal(1),
+            MasterRequest::Renew { renewal, .. } => MasterReply::Renewed {
+                renewal: Renewal(renewal.0 + 1),
                 map: version,
                 low_on_space: self.low_on_space,
             },
+            other => panic!("not scripted: {other:?}"),
         }
     }
 

@@ -1,28 +1,30 @@
 //! The fixture: real clients and region leaders, a scripted master, and a network in simulated time.
 //!
-//! One node leads every region, and commits each proposal at once. Methods without a mount act on mount 0.
+//! A leader commits each proposal at once. Methods without a mount act on mount 0.
 
+mod inspect;
 mod master;
 mod mounts;
 mod network;
 mod regions;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use polyfs_client::Client;
 use polyfs_client::port::{CallId, Input};
 use polyfs_region::leader::port as leader;
-use polyfs_schema::command::CommandBody;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
-use polyfs_schema::level::Level;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
-use polyfs_schema::request::{RecallKind, RequestBody};
+use polyfs_schema::request::{Answer, RecallKind, RequestBody};
 use polyfs_schema::security::Rights;
 use polyfs_schema::snapshot::{SnapshotError, VolumeEra};
 use polyfs_schema::time::{Instant, Now, Timestamp};
-use polyfs_schema::vfs::Outcome;
+use polyfs_schema::vfs::{Call, Outcome};
 use polyfs_schema::volume::VolumeSettings;
 
 use self::master::Master;
@@ -31,6 +33,8 @@ use self::network::Network;
 pub(crate) use self::network::Packet;
 pub(crate) use self::regions::Follower;
 use self::regions::{Region, Requester};
+pub(crate) use self::trace::Sent;
+use self::trace::Trace;
 
 pub(crate) const VOLUME: VolumeId = VolumeId::DEFAULT;
 /// The volume's root directory, and its salt.
@@ -57,6 +61,8 @@ pub(crate) struct Config {
     pub response_latency: Duration,
     /// Each region has a second replica that serves reads, and the transport reports every lost message.
     pub has_follower: bool,
+    /// Draws the latency of each message. Three nodes then lead two metadata regions and two data regions.
+    pub seed: Option<u64>,
 }
 
 impl Config {
@@ -70,6 +76,17 @@ impl Config {
             request_latency: Duration::ZERO,
             response_latency: Duration::ZERO,
             has_follower: false,
+            seed: None,
+        }
+    }
+
+    /// Messages take 1 to 3 ms, and overtake each other.
+    pub(crate) fn seeded(mounts: usize, seed: u64) -> Self {
+        Self {
+            mounts,
+            write_back_bytes_max: 3 << 20,
+            seed: Some(seed),
+            ..Self::at(Levels::BUILD.newest)
         }
     }
 
@@ -84,8 +101,18 @@ impl Config {
     }
 }
 
+/// The partition and the unreachable nodes and master concern only the mounts of the [`Config`].
 #[derive(Default)]
 pub(crate) struct Faults {
+    /// No message passes between a mount and a node.
+    pub partitioned: bool,
+    /// No request reaches a node, but lease frames and responses pass.
+    pub nodes_unreachable: bool,
+    pub master_unreachable: bool,
+    /// No request or lease frame reaches this node.
+    pub dead: Option<NodeId>,
+    /// The response to every data operation of a mount, which is not applied.
+    pub data_response: Option<Answer>,
     /// The requests of mount 0 that match are lost.
     pub drops: Option<fn(&RequestBody) -> bool>,
     /// Recalls of this kind are lost.
@@ -103,50 +130,6 @@ pub(crate) struct Faults {
     pub clock_offsets: (i64, i64),
 }
 
-/// A request of a mount.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Sent {
-    pub mount: usize,
-    pub node: NodeId,
-    pub body: RequestBody,
-}
-
-/// What has happened since a test last cleared it.
-#[derive(Default)]
-pub(crate) struct Trace {
-    pub sent: Vec<Sent>,
-    /// The log entries of all regions.
-    pub entries: Vec<CommandBody>,
-    /// The leaders' recalls and notices, lost ones included.
-    pub recalls: Vec<RecallKind>,
-    /// The number of calls that did not return at once.
-    pub waits: usize,
-    /// The file data that mounts have sent and received.
-    pub payload_bytes: usize,
-    /// The regions that the last lease frame named.
-    pub frame_regions: BTreeSet<GroupId>,
-    /// The volumes that could not be mounted.
-    pub refused: Vec<Vec<u8>>,
-    pub has_unmounted: bool,
-}
-
-impl Trace {
-    pub(crate) fn requests(&self) -> impl Iterator<Item = &RequestBody> {
-        self.sent.iter().map(|it| &it.body)
-    }
-
-    /// The number of metadata queries.
-    pub(crate) fn queries(&self) -> usize {
-        self.requests()
-            .filter(|it| matches!(it, RequestBody::MetaQuery(_)))
-            .count()
-    }
-
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
-    }
-}
-
 pub(crate) struct Cluster {
     pub now: Now,
     pub clients: Vec<Client>,
@@ -158,6 +141,8 @@ pub(crate) struct Cluster {
     pub rights: Option<Rights>,
     /// That of mount 0, if it has a keeper.
     pub journal: Option<Journal>,
+    /// The write-back of a mapped page, which the kernel of mount 0 sends when it must drop its pages.
+    pub dirty_page: Option<Call>,
     config: Config,
     regions: BTreeMap<GroupId, Region>,
     /// Indexed by the ID under which a leader knows a request.
@@ -180,6 +165,10 @@ impl Cluster {
         Self::new(Config::at(level))
     }
 
+    pub(crate) fn seeded(mounts: usize, seed: u64) -> Self {
+        Self::new(Config::seeded(mounts, seed))
+    }
+
     pub(crate) fn new(config: Config) -> Self {
         let now = Now {
             mono: Instant(5_000_000_000),
@@ -192,17 +181,21 @@ impl Cluster {
             now,
             clients: Vec::new(),
             master: Master::default(),
-            network: Network::new(config.request_latency, config.response_latency),
+            network: Network::new(&config),
             faults: Faults::default(),
             trace: Trace::default(),
             rights: None,
             journal: None,
+            dirty_page: None,
             config,
             regions: regions::bootstrap(config.level, now),
             requesters: Vec::new(),
             outcomes: BTreeMap::new(),
             calls: 0,
         };
+        if config.seed.is_some() {
+            cluster.spread_regions();
+        }
         cluster.publish_map();
         for _ in 0..config.mounts {
             cluster.mount(None);
@@ -218,6 +211,23 @@ impl Cluster {
 
     pub(crate) fn pass_millis(&mut self, millis: u64) {
         self.pass(Duration::from_millis(millis));
+    }
+
+    /// Lets time pass while no process runs.
+    pub(crate) fn skip(&mut self, span: Duration) {
+        self.advance_to(self.now.mono + span);
+    }
+
+    /// Lets time pass until `is_done`, for `span` at most. Returns whether it holds.
+    pub(crate) fn run_until(&mut self, span: Duration, is_done: impl Fn(&Self) -> bool) -> bool {
+        let end = self.now.mono + span;
+        while !is_done(self) {
+            if !self.step(end) {
+                self.advance_to(end);
+                return false;
+            }
+        }
+        true
     }
 
     /// Lets time pass until `poll` has a result.
@@ -249,6 +259,23 @@ impl Cluster {
     pub(crate) fn snapshot(&mut self, name: &str) -> VolumeEra {
         self.begin_snapshot(name);
         self.await_snapshot().unwrap()
+    }
+
+    /// Ends a mount's session at the master and in every region, without notifying the mount.
+    pub(crate) fn end_session(&mut self, mount: usize) {
+        let session = self.master.end_sessions_of(mount);
+        self.end_in_regions(session);
+    }
+
+    /// A region logs the end only when the session's leases have run out, so the master repeats its notice.
+    pub(crate) fn end_in_regions(&mut self, session: SessionId) {
+        for group in Vec::from_iter(self.regions.keys().copied()) {
+            for repeat in 0..50 {
+                let notice = Packet::ToLeader(group, leader::Input::SessionOver { session });
+                self.network
+                    .send(self.now.mono + repeat * 100 * MILLISECOND, notice);
+            }
+        }
     }
 
     /// Ends the first session of mount 0, and waits until it has another. No requests are lost after that.
@@ -318,6 +345,12 @@ impl Cluster {
         while let Some(packet) = self.network.pop_due(self.now.mono) {
             match packet {
                 Packet::ToMount(mount, input) => self.drive_client(mount, input),
+                Packet::ToLeader(_, leader::Input::Request { asker, request, .. })
+                    if let RequestBody::DataOp(_) = request.body
+                        && let Some(answer) = self.faults.data_response.clone() =>
+                {
+                    self.respond(asker, answer, Bytes::new());
+                }
                 Packet::ToLeader(group, input) => self.drive_leader(group, input),
             }
         }
@@ -328,6 +361,13 @@ impl Cluster {
     }
 
     fn notify(&mut self, session: SessionId, input: Input) {
-        self.send(Packet::ToMount(self.master.mount_of(session), input));
+        let mount = self.master.mount_of(session);
+        if !self.is_partitioned(mount) {
+            self.send(Packet::ToMount(mount, input));
+        }
+    }
+
+    const fn is_partitioned(&self, mount: usize) -> bool {
+        self.faults.partitioned && mount < self.config.mounts
     }
 }

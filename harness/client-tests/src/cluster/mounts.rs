@@ -39,7 +39,10 @@ impl Cluster {
     /// Mounts the volume or one of its snapshots, and returns the mount's number.
     pub(crate) fn mount(&mut self, snapshot: Option<&str>) -> usize {
         let mount = self.clients.len();
-        let (config, seed) = (self.client_config(), mount as u64 + 1);
+        let (config, seed) = (
+            self.client_config(),
+            self.config.seed.unwrap_or(0) * 10 + mount as u64 + 1,
+        );
         let mut client = match snapshot {
             Some(name) => Client::at_snapshot(config, name, seed, self.now),
             None => Client::new(config, seed, self.now),
@@ -55,7 +58,7 @@ impl Cluster {
         mount
     }
 
-    fn client_config(&self) -> ClientConfig {
+    pub(crate) fn client_config(&self) -> ClientConfig {
         ClientConfig {
             volume: "v".into(),
             read_only: false,
@@ -111,7 +114,8 @@ impl Cluster {
     /// Runs a call to its end. On a network without latency, it must not wait for a timer either.
     #[track_caller]
     pub(crate) fn call_on(&mut self, mount: usize, call: Call) -> Outcome {
-        let is_instant = (self.config.request_latency + self.config.response_latency).is_zero();
+        let latency = self.config.request_latency + self.config.response_latency;
+        let is_instant = latency.is_zero() && self.config.seed.is_none();
         if is_instant {
             // Each call gets a timestamp of its own.
             self.now.wall = self.now.wall + MILLISECOND;
@@ -151,10 +155,22 @@ impl Cluster {
     }
 
     pub(crate) fn start_on(&mut self, mount: usize, call: Call) -> CallId {
-        self.calls += 1;
-        let id = CallId(self.calls);
+        let id = self.next_call();
         self.input_on(mount, Input::Call { id, call });
         id
+    }
+
+    pub(crate) const fn next_call(&mut self) -> CallId {
+        self.calls += 1;
+        CallId(self.calls)
+    }
+
+    pub(crate) fn finishes_within(&mut self, span: Duration, id: CallId) -> bool {
+        self.run_until(span, |it| it.has_finished(id))
+    }
+
+    pub(crate) fn outcome(&self, id: CallId) -> Option<Outcome> {
+        self.outcomes.get(&id).cloned()
     }
 
     pub(crate) fn has_finished(&self, id: CallId) -> bool {
@@ -185,34 +201,53 @@ impl Cluster {
         if self.faults.crashed.contains(&mount) {
             return;
         }
+        let drops_pages = mount == 0 && matches!(input, Input::Invalidated { .. });
+        if let Some(call) = self.dirty_page.take_if(|_| drops_pages) {
+            let id = self.next_call();
+            self.drive_client(mount, Input::Call { id, call });
+        }
         let now = self.now_offset_by(self.faults.clock_offsets.1);
         self.clients[mount].handle_input(now, input);
         if let Some(journal) = self.journal.as_mut().filter(|_| mount == 0) {
             journal.record(&mut self.clients[0]);
         }
         while let Some(output) = self.clients[mount].poll_output() {
-            if let Some(response) = self.on_client_output(mount, output) {
-                self.send(Packet::ToMount(mount, response));
-            }
+            self.on_client_output(mount, output);
         }
     }
 
-    /// Returns the response, if it is known at once.
-    fn on_client_output(&mut self, mount: usize, output: Output) -> Option<Input> {
+    fn on_client_output(&mut self, mount: usize, output: Output) {
+        let (is_affected, now) = (mount < self.config.mounts, self.now.mono);
         match output {
-            Output::Invalidate { ino } => return Some(Input::Invalidated { ino }),
+            Output::Invalidate { ino } => {
+                self.trace.invalidations += 1;
+                self.send(Packet::ToMount(mount, Input::Invalidated { ino }));
+            }
             Output::SendMaster { message, request } => {
-                let reply = self.master.respond(mount, request);
-                return Some(Input::MasterAnswer { message, reply });
+                if mount == 0 {
+                    self.trace.master_requests.push((now, request.clone()));
+                }
+                let input = if self.faults.master_unreachable && is_affected {
+                    Input::MasterSilent { message }
+                } else {
+                    let reply = self.master.respond(mount, request);
+                    Input::MasterAnswer { message, reply }
+                };
+                self.send(Packet::ToMount(mount, input));
             }
             Output::RenewLeases {
                 message,
                 node,
                 frame,
             } => {
-                let by = self.renew_leases(node, &frame)?;
-                self.trace.frame_regions = frame.regions;
-                return Some(Input::LeasesRenewed { message, node, by });
+                if !self.is_partitioned(mount)
+                    && let Some(by) = self.renew_leases(node, &frame)
+                {
+                    self.trace.frame_regions = frame.regions;
+                    let input = Input::LeasesRenewed { message, node, by };
+                    let due = now + self.network.bottleneck.round_trip * 2;
+                    self.network.send(due, Packet::ToMount(mount, input));
+                }
             }
             Output::Send {
                 message,
@@ -220,21 +255,40 @@ impl Cluster {
                 request,
                 payload,
             } => {
-                let body = request.body.clone();
-                if mount != 0 || self.faults.drops.is_none_or(|drops| !drops(&body)) {
-                    self.trace.sent.push(Sent { mount, node, body });
-                    self.trace.payload_bytes += payload.len();
-                    return self.route((mount, message), node, request, payload);
+                let due = self.network.bottleneck.carry(now, payload.len());
+                let sent = Sent {
+                    mount,
+                    node,
+                    group: request.header.group,
+                    body: request.body.clone(),
+                };
+                if self.drops(&sent) {
+                    return self.trace.dropped.push(sent);
                 }
+                self.trace.note_request(sent);
+                self.trace.payload_bytes += payload.len();
+                if self.network.strikes(10) {
+                    let (request, payload) = (request.clone(), payload.clone());
+                    self.route(due, (mount, message), node, request, payload);
+                }
+                self.route(due, (mount, message), node, request, payload);
             }
             Output::Reply { id, outcome } => {
                 assert!(id.0 <= self.calls, "a reply without a call");
                 assert!(self.outcomes.insert(id, outcome).is_none(), "two replies");
             }
+            Output::LocksLost { ino } => self.trace.locks_lost.push((mount, ino)),
             Output::Refused { volume } => self.trace.refused.push(volume),
-            Output::Gone => self.trace.has_unmounted = true,
+            Output::Gone => self.trace.has_unmounted |= mount == 0,
             _ => {}
         }
-        None
+    }
+
+    fn drops(&mut self, sent: &Sent) -> bool {
+        let faults = &self.faults;
+        sent.mount == 0 && faults.drops.is_some_and(|drops| drops(&sent.body))
+            || sent.mount < self.config.mounts && (faults.partitioned || faults.nodes_unreachable)
+            || faults.dead == Some(sent.node)
+            || self.network.loses()
     }
 }

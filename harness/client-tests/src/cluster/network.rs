@@ -1,4 +1,4 @@
-//! Packets in flight: their latency, the bandwidth of the links, and those that a test holds back.
+//! Packets in flight: their latency and loss, the bandwidth of the links, and those that a test holds back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +9,9 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::request::RequestBody;
 use polyfs_schema::snapshot::EraNotice;
 use polyfs_schema::time::Instant;
+
+use super::Config;
+use crate::rng::Rng;
 
 pub(crate) enum Packet {
     ToMount(usize, Input),
@@ -42,8 +45,36 @@ impl Packet {
     }
 }
 
+/// One queue that the payloads of both directions pass through. Other messages overtake them.
+#[derive(Default)]
+pub(crate) struct Bottleneck {
+    /// Zero is unlimited.
+    pub bytes_per_second: u64,
+    /// Delays a request, and again its response: it goes to the leader, and from there to a follower.
+    pub round_trip: Duration,
+    /// The bytes that have entered the queue.
+    pub carried: u64,
+    free_at: Instant,
+}
+
+impl Bottleneck {
+    /// When a message has passed.
+    pub(super) fn carry(&mut self, now: Instant, bytes: usize) -> Instant {
+        if bytes == 0 || self.bytes_per_second == 0 {
+            return now + self.round_trip;
+        }
+        self.carried += bytes as u64;
+        let nanos = bytes as u64 * 1_000_000_000 / self.bytes_per_second;
+        self.free_at = self.free_at.max(now) + Duration::from_nanos(nanos);
+        self.free_at + self.round_trip
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Network {
+    /// The share of the mounts' requests and responses that are lost. Some are then also late or duplicated. It needs a seed.
+    pub loss_percent: u64,
+    pub bottleneck: Bottleneck,
     /// The least time between the deliveries of two requests.
     pub request_interval: Duration,
     /// The time that one byte of file data takes on the link to the mounts.
@@ -59,15 +90,35 @@ pub(crate) struct Network {
     sequence: u64,
     holds: Option<fn(&Packet) -> bool>,
     held: Vec<Packet>,
+    rng: Option<Rng>,
 }
 
 impl Network {
-    pub(super) fn new(request_latency: Duration, response_latency: Duration) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
-            request_latency,
-            response_latency,
+            request_latency: config.request_latency,
+            response_latency: config.response_latency,
+            rng: config.seed.map(Rng::new),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn requests_in_flight(&self) -> usize {
+        self.in_flight.values().filter_map(Packet::body).count()
+    }
+
+    /// Whether a fault strikes that happens with this probability while messages are lost.
+    pub(super) fn strikes(&mut self, percent: u64) -> bool {
+        self.loss_percent > 0 && self.rng.as_mut().unwrap().below_u64(100) < percent
+    }
+
+    pub(super) fn loses(&mut self) -> bool {
+        self.strikes(self.loss_percent)
+    }
+
+    fn jitter(&mut self) -> Duration {
+        let millis = if self.strikes(5) { 900 } else { 3 };
+        Duration::from_millis(self.rng.as_mut().map_or(0, |it| 1 + it.below_u64(millis)))
     }
 
     /// Holds back the matching packets when they arrive.
@@ -98,6 +149,7 @@ impl Network {
 
     pub(super) fn send(&mut self, now: Instant, packet: Packet) {
         let arrival = match (&packet, packet.download_bytes()) {
+            _ if self.rng.is_some() => now + self.jitter(),
             (Packet::ToLeader(..), _) => {
                 let arrival = self.uplink_free.max(now + self.request_latency);
                 self.uplink_free = arrival + self.request_interval;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_client::port::{self as client, LeaseFrame, MessageId};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
-use polyfs_region::leader::{Config, Leader};
+use polyfs_region::leader::{self, Leader};
 use polyfs_region::mem::MemKv;
 use polyfs_region::query::DataFound;
 use polyfs_region::{self as region, Root, era, old_pages, replica_read, split};
@@ -15,17 +15,18 @@ use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, 
 use polyfs_schema::kv::KvRead as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
-use polyfs_schema::place::{Bucket, Ino, Place, Places};
+use polyfs_schema::place::{Bucket, Ino, PLACES, Place, Places};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
-    Answer, Aside, DataOp, DataQuery, Header, Refusal, Renewed, Request, RequestBody, Space,
+    Answer, Aside, DataOp, DataQuery, Header, MetaQuery, Refusal, Renewed, Request, RequestBody,
+    Space,
 };
 use polyfs_schema::security::Rights;
 use polyfs_schema::split::{Birth, Seat, Split};
-use polyfs_schema::time::{Now, Timestamp};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::txn::TxnRequest;
 
-use super::{Cluster, DATA, FOLLOWER, LEADER, META, Packet, ROOT, SALT, VOLUME};
+use super::{Cluster, Config, DATA, FOLLOWER, LEADER, META, Packet, ROOT, SALT, VOLUME};
 
 const TERM: u64 = 1;
 
@@ -33,6 +34,8 @@ pub(crate) struct Region {
     pub state: MemKv,
     pub leader: Leader,
     pub descriptor: Descriptor,
+    /// Where the leader runs. A test can move it without an election.
+    pub node: Option<NodeId>,
     /// The index of the last entry.
     applied: u64,
 }
@@ -62,7 +65,7 @@ pub(super) enum Requester {
 
 impl Region {
     fn elect(group: GroupId, state: MemKv, now: Now) -> Self {
-        let config = Config {
+        let config = leader::Config {
             group,
             term: TERM,
             vacancy: Duration::ZERO,
@@ -72,6 +75,7 @@ impl Region {
             leader: Leader::new(config, 1, now, &state).unwrap(),
             descriptor: region::descriptor(&state).unwrap(),
             state,
+            node: Some(LEADER),
             applied: 0,
         }
     }
@@ -187,9 +191,29 @@ impl Cluster {
         self.restart_leader(parent);
     }
 
+    /// Splits both spaces in half, and gives each node a leader.
+    pub(super) fn spread_regions(&mut self) {
+        for space in [Space::Meta, Space::Data] {
+            self.split_in(space, &[Place(PLACES / 2)]);
+        }
+        for (region, node) in self.regions.values_mut().zip([2, 3, 2, 1]) {
+            region.node = Some(NodeId(node));
+        }
+    }
+
+    /// Moves each region's leader to the node that `to` returns for it.
+    pub(crate) fn move_leaders(&mut self, to: impl Fn(Space, NodeId) -> NodeId) {
+        for region in self.regions.values_mut() {
+            region.node = region.node.map(|it| to(region.descriptor.space, it));
+        }
+    }
+
     /// Reports the current regions to the master.
     pub(crate) fn publish_map(&mut self) {
-        let nodes = &[LEADER, FOLLOWER][..=usize::from(self.config.has_follower)];
+        let nodes: &[NodeId] = match self.config {
+            Config { seed: Some(_), .. } => &[LEADER, FOLLOWER, NodeId(3)],
+            Config { has_follower, .. } => &[LEADER, FOLLOWER][..=usize::from(has_follower)],
+        };
         let replica = |node: &NodeId| ReplicaPlace {
             replica: ReplicaId(node.0),
             node: *node,
@@ -200,8 +224,9 @@ impl Cluster {
             places: region.descriptor.places,
             epoch: region.descriptor.epoch,
             replicas: nodes.iter().map(replica).collect(),
-            leader: Some(LEADER),
+            leader: region.node,
         };
+        self.master.map_version += 1;
         self.master.map = self.regions.iter().map(line).collect();
     }
 
@@ -212,8 +237,19 @@ impl Cluster {
         body: CommandBody,
         payload: &Bytes,
     ) -> Applied {
-        let (time, is_data) = (self.now.wall, matches!(body, CommandBody::Data(_)));
-        let region = self.region(if is_data { DATA } else { META });
+        let is_data = matches!(body, CommandBody::Data(_));
+        self.apply_in(if is_data { DATA } else { META }, session, body, payload)
+    }
+
+    fn apply_in(
+        &mut self,
+        group: GroupId,
+        session: SessionId,
+        body: CommandBody,
+        payload: &Bytes,
+    ) -> Applied {
+        let time = self.now.wall;
+        let region = self.region(group);
         let command = Command {
             epoch: region.descriptor.epoch,
             session,
@@ -244,6 +280,24 @@ impl Cluster {
         (answer, self.regions[&group].descriptor.places)
     }
 
+    /// Sends a query in the name of a session, whose mount never sees the response.
+    pub(crate) fn query_as(&mut self, session: SessionId, place: Place, query: MetaQuery) {
+        let (group, asker) = (
+            self.group_at(Space::Meta, place),
+            self.register(Requester::Test(None)),
+        );
+        let header = Header {
+            session,
+            renewal: Renewal(u64::MAX),
+            ..self.node_header(group)
+        };
+        let body = RequestBody::MetaQuery(query);
+        self.drive_leader(
+            group,
+            Input::request(asker, None, Request { header, body }, Bytes::new()),
+        );
+    }
+
     /// No response to a request so far reaches the mount.
     pub(super) fn disconnect(&mut self, mount: usize) {
         self.network.drop_packets_for(mount);
@@ -259,14 +313,8 @@ impl Cluster {
         Asker(self.requesters.len() as u64 - 1)
     }
 
-    fn send_as_node(
-        &mut self,
-        asker: Asker,
-        group: GroupId,
-        body: RequestBody,
-        rights: Option<Rights>,
-    ) {
-        let header = Header {
+    fn node_header(&self, group: GroupId) -> Header {
+        Header {
             group,
             epoch: self.regions[&group].descriptor.epoch,
             session: SessionId::CLUSTER,
@@ -274,55 +322,72 @@ impl Cluster {
             slot: None,
             seen: Timestamp::default(),
             aside: Aside::default(),
-        };
+        }
+    }
+
+    fn send_as_node(
+        &mut self,
+        asker: Asker,
+        group: GroupId,
+        body: RequestBody,
+        rights: Option<Rights>,
+    ) {
+        let header = self.node_header(group);
         let input = Input::request(asker, rights, Request { header, body }, Bytes::new());
         self.send(Packet::ToLeader(group, input));
     }
 
-    /// Sends a mount's request to the leader, or returns the response of a replica that does not need it.
+    /// Sends a mount's request, which leaves at `due`, to the leader. Another replica responds by itself.
     pub(super) fn route(
         &mut self,
+        due: Instant,
         (mount, message): (usize, MessageId),
         node: NodeId,
         request: Request,
         payload: Bytes,
-    ) -> Option<client::Input> {
+    ) {
         let group = request.header.group;
         let region = &self.regions[&group];
         let (state, applied) = match (node, &self.faults.follower) {
             (LEADER, _) | (_, Follower::Current) => (&region.state, region.applied),
             (_, Follower::Lagging(state, applied)) => (state, *applied),
-            (_, Follower::Hung) => return None,
-            (_, Follower::Down) => return Some(client::Input::Undelivered { message }),
+            (_, Follower::Hung) => return,
+            (_, Follower::Down) => {
+                return self.send(Packet::ToMount(
+                    mount,
+                    client::Input::Undelivered { message },
+                ));
+            }
         };
         let serve = || replica_read::serve(state, (TERM, applied), self.rights, &request).unwrap();
         let (answer, payload) = match self.config.has_follower.then(serve).flatten() {
             Some(bytes) => (replica_read::SERVED, bytes),
-            None if node == LEADER => {
+            None if region.node == Some(node) => {
                 let asker = self.register(Requester::Mount(mount, message));
                 let input = Input::request(asker, self.rights, request, payload);
-                self.send(Packet::ToLeader(group, input));
-                return None;
+                return self.network.send(due, Packet::ToLeader(group, input));
             }
-            None => (
-                Answer::Refused(Refusal::NotLeader { leader: None }),
-                Bytes::new(),
-            ),
+            None => {
+                let leader = region.node.filter(|_| !self.config.has_follower);
+                let leader = leader.map(|it| (it, ReplicaId(it.0)));
+                (Answer::Refused(Refusal::NotLeader { leader }), Bytes::new())
+            }
         };
-        Some(client::Input::Answer {
+        let input = client::Input::Answer {
             message,
             answer,
             payload,
-        })
+        };
+        self.network.send(due, Packet::ToMount(mount, input));
     }
 
-    /// Passes a lease frame to every metadata leader, without latency. The follower does not respond.
+    /// Passes a lease frame to a node's metadata leaders, without latency. The follower does not respond.
     pub(super) fn renew_leases(
         &mut self,
         node: NodeId,
         frame: &LeaseFrame,
     ) -> Option<Vec<Renewed>> {
-        if node != LEADER {
+        if self.config.has_follower && node != LEADER || self.faults.dead == Some(node) {
             return None;
         }
         let asker = self.register(Requester::Frame(Vec::new()));
@@ -334,7 +399,7 @@ impl Cluster {
                 renewal: frame.renewal,
                 assertion: assertion.cloned(),
             };
-            if self.faults.lost_frames != Some(group) {
+            if self.faults.lost_frames != Some(group) && self.regions[&group].node == Some(node) {
                 self.drive_leader(group, input);
             }
         }
@@ -374,10 +439,11 @@ impl Cluster {
 
     /// Reads the source of a copy, or the end of an open tail.
     fn read_source(&mut self, query: DataQuery) -> Option<Bytes> {
-        if let DataQuery::TailEnd { .. } = query {
-            return self.read_tail_end(&query);
+        if let DataQuery::TailEnd { chunk, .. } = query {
+            return self.read_tail_end(self.group_at(Space::Data, chunk.place()), &query);
         }
-        let (state, read) = (&self.regions[&DATA].state, query.chunk_read().unwrap());
+        let read = query.chunk_read().unwrap();
+        let state = &self.regions[&self.group_at(Space::Data, read.chunk.place())].state;
         if self.faults.unreadable_chunk == Some(read.chunk.number) {
             return None;
         }
@@ -391,13 +457,13 @@ impl Cluster {
         }
     }
 
-    fn read_tail_end(&mut self, query: &DataQuery) -> Option<Bytes> {
-        match region::query::data(&self.regions[&DATA].state, query).unwrap() {
+    fn read_tail_end(&mut self, group: GroupId, query: &DataQuery) -> Option<Bytes> {
+        match region::query::data(&self.regions[&group].state, query).unwrap() {
             DataFound::Reply(_, bytes) => Some(bytes),
             DataFound::RaiseFence { chunk, fence } => {
                 let raise = CommandBody::Data(DataOp::RaiseFence { chunk, fence });
-                self.apply(SessionId::CLUSTER, raise, &Bytes::new());
-                self.read_tail_end(query)
+                self.apply_in(group, SessionId::CLUSTER, raise, &Bytes::new());
+                self.read_tail_end(group, query)
             }
             DataFound::Error(_) | DataFound::Refused(_) => None,
         }
@@ -423,13 +489,8 @@ impl Cluster {
             Output::Recall { session, recall } => {
                 self.trace.recalls.push(recall.want);
                 if self.faults.lost_recalls != Some(recall.want) {
-                    self.notify(
-                        session,
-                        client::Input::Recall {
-                            node: LEADER,
-                            recall,
-                        },
-                    );
+                    let node = self.regions[&group].node.unwrap_or(LEADER);
+                    self.notify(session, client::Input::Recall { node, recall });
                 }
             }
             Output::AskOpen { session, inos } => {
@@ -481,18 +542,21 @@ impl Cluster {
         }
     }
 
-    fn respond(&mut self, asker: Asker, answer: Answer, payload: Bytes) {
+    pub(super) fn respond(&mut self, asker: Asker, answer: Answer, payload: Bytes) {
         let packet = match self.requesters[asker.0 as usize] {
             Requester::Mount(mount, message) => {
                 self.trace.payload_bytes += payload.len();
-                Packet::ToMount(
-                    mount,
-                    client::Input::Answer {
-                        message,
-                        answer,
-                        payload,
-                    },
-                )
+                self.trace.note_response(mount, &answer);
+                let due = self.network.bottleneck.carry(self.now.mono, payload.len());
+                if self.is_partitioned(mount) || self.network.loses() {
+                    return;
+                }
+                let input = client::Input::Answer {
+                    message,
+                    answer,
+                    payload,
+                };
+                return self.network.send(due, Packet::ToMount(mount, input));
             }
             Requester::Transaction(group, token, participants, ref mut responses) => {
                 responses.push(answer);

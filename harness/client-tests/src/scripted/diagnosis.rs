@@ -6,33 +6,30 @@ use polyfs_client::diagnosis::{IoCause, Resource};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
-use polyfs_schema::vfs::{Call, LockKind, LockRange};
+use polyfs_schema::vfs::{Call, LockKind};
 
-use super::cluster::ROOT;
-use super::content::{create, end, start_sync, write};
-use super::harness::Net;
-use super::locks::{A, B};
-use super::lost_locks::{end_session, uses};
-use super::names::make;
+use super::lost_locks::uses;
+use super::script::{A, B, SECOND, end, lose_lock, start_sync, with_file, write};
+use crate::calls::{self, make};
+use crate::cluster::ROOT;
 
 #[test]
 fn a_timeout_names_what_the_call_waited_for() {
-    let mut net = Net::new(1, 1);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(1, 1);
     write(&mut net, 0, file, 0, &[7; 9000]);
-    (net.partitioned, net.master_unreachable) = (true, true);
-    let mkdir = make(ROOT, b"d", FileKind::Directory);
+    (net.faults.partitioned, net.faults.master_unreachable) = (true, true);
+    let mkdir = make(ROOT, "d", FileKind::Directory);
     let calls = [
         (
             start_sync(&mut net, file.0),
             Some(file.0),
             Resource::WriteBack,
         ),
-        (net.start(0, mkdir), Some(ROOT), Resource::Metadata),
-        (net.start(0, Call::StatFs), None, Resource::Master),
+        (net.start(mkdir), Some(ROOT), Resource::Metadata),
+        (net.start(Call::StatFs), None, Resource::Master),
     ];
 
-    net.pass(Duration::from_secs(1));
+    net.pass(SECOND);
     for (id, ino, resource) in calls {
         let wait = net.clients[0].wait_of(id, ino).unwrap();
         assert_eq!(wait.resource, resource);
@@ -41,7 +38,7 @@ fn a_timeout_names_what_the_call_waited_for() {
 
     net.pass(CALL_DEADLINE * 2);
     for (id, ino, resource) in calls {
-        assert_eq!(net.outcomes[&(0, id)], Err(FsError::Io));
+        assert_eq!(net.outcome(id).unwrap(), Err(FsError::Io));
         assert_eq!(net.clients[0].wait_of(id, ino), None);
         let cause = net.clients[0].io_cause(id, ino);
         assert!(
@@ -53,32 +50,21 @@ fn a_timeout_names_what_the_call_waited_for() {
 
 #[test]
 fn locks_explain_a_wait_and_the_errors_after_their_loss() {
-    let mut net = Net::new(1, 1);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(1, 1);
     let (ino, kind) = (file.0, LockKind::Exclusive);
-    let lock = LockRange {
-        start: 0,
-        end: 9,
-        kind,
-        pid: 1,
-    };
-    let take = |owner| Call::SetLock {
-        ino,
-        owner,
-        lock,
-        wait: true,
-    };
-    net.call(0, take(A)).unwrap();
-    let blocked = net.start(0, take(B));
+    let lock = calls::range(0, 9, kind);
+    let take = |owner| calls::set_lock(ino, owner, lock, true);
+    net.call(take(A)).unwrap();
+    let blocked = net.start(take(B));
     // The waiter alternates between requests and pauses.
     assert!((0..100).any(|_| {
         net.pass(Duration::from_millis(1));
         net.clients[0].wait_of(blocked, Some(ino)) == Some(Resource::Lock.into())
     }));
 
-    end_session(&mut net);
+    lose_lock(&mut net, ino, 0);
     for call in uses(file) {
-        let id = net.start(0, call);
+        let id = net.start(call);
         assert_eq!(end(&mut net, id), Err(FsError::Io));
         assert_eq!(net.clients[0].io_cause(id, Some(ino)), IoCause::LocksLost);
     }
@@ -86,8 +72,7 @@ fn locks_explain_a_wait_and_the_errors_after_their_loss() {
 
 #[test]
 fn fsync_names_the_crash_that_lost_its_writes() {
-    let mut net = Net::new(1, 1);
-    let (ino, _) = create(&mut net, 0);
+    let (mut net, (ino, _)) = with_file(1, 1);
     net.clients[0].mark_lost(ino);
     let id = start_sync(&mut net, ino);
     assert_eq!(end(&mut net, id), Err(FsError::Io));

@@ -8,14 +8,16 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::vfs::Call;
 use polyfs_schema::writer::WriterRefusal;
 
-use super::cluster::ROOT;
-use super::content::{create, start_sync, write};
 use super::handover::upgrade;
-use super::harness::Net;
+use super::script::{create, is_denied, refuse_session, start_sync, with_file, write};
+use crate::cluster::{Cluster, ROOT};
 
 /// Refuses the first client's open request. Returns the epoch that it stated, and the client's next outputs.
-pub(super) fn refuse(net: &mut Net, refusal: WriterRefusal) -> (Option<SessionId>, Vec<Output>) {
-    let now = net.both();
+pub(super) fn refuse(
+    net: &mut Cluster,
+    refusal: WriterRefusal,
+) -> (Option<SessionId>, Vec<Output>) {
+    let now = net.now;
     let client = &mut net.clients[0];
     let mut respond = |refusal| {
         let open = std::iter::from_fn(|| client.poll_output()).find_map(|output| match output {
@@ -48,48 +50,41 @@ fn held() -> WriterRefusal {
 
 #[test]
 fn a_fenced_mount_reports_its_buffered_writes_lost_also_after_an_upgrade() {
-    let mut net = Net::new(1, 1);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(1, 1);
     upgrade(&mut net);
     write(&mut net, 0, file, 0, b"unsaved");
-    net.end_session_undrained(0);
+    refuse_session(&mut net);
     let (previous, _) = refuse(&mut net, WriterRefusal::Fenced);
     assert_eq!(previous, Some(SessionId(1)));
     let fsync = start_sync(&mut net, file.0);
-    assert!(net.outcomes[&(0, fsync)].is_err());
+    assert!(net.outcome(fsync).unwrap().is_err());
     assert!(net.clients[0].poll_notice().unwrap().loss.is_some());
-    assert_eq!(
-        net.call(0, Call::GetAttr { ino: ROOT }),
-        Err(FsError::Access)
-    );
+    assert_eq!(net.call(Call::GetAttr { ino: ROOT }), Err(FsError::Access));
 }
 
 #[test]
 fn the_successor_of_a_crashed_client_keeps_its_epoch_and_its_fence() {
-    let mut net = Net::new(1, 1);
-    let config = net.config.clone();
-    net.clients[0] = Client::after_crash(config, SessionId(5), 2, net.both());
+    let mut net = Cluster::seeded(1, 1);
+    let config = net.client_config();
+    net.clients[0] = Client::after_crash(config, SessionId(5), 2, net.now);
     let (previous, outputs) = refuse(&mut net, WriterRefusal::Fenced);
     assert_eq!(previous, Some(SessionId(5)));
     assert!(matches!(outputs[..], [Output::Refused { .. }]));
-    assert_eq!(
-        net.call(0, Call::GetAttr { ino: ROOT }),
-        Err(FsError::Access)
-    );
-    net.input(0, Input::Unmount);
-    assert_eq!(net.gone, [0]);
+    assert_eq!(net.call(Call::GetAttr { ino: ROOT }), Err(FsError::Access));
+    net.input(Input::Unmount);
+    assert!(net.trace.has_unmounted);
 }
 
 #[test]
 fn a_held_volume_ends_a_new_client_but_not_a_mounted_one() {
-    let mut net = Net::new(1, 1);
+    let mut net = Cluster::seeded(1, 1);
     create(&mut net, 0);
-    net.end_session_undrained(0);
+    refuse_session(&mut net);
     refuse(&mut net, held());
-    assert!(!net.is_denied(0));
+    assert!(!is_denied(&mut net));
 
-    let config = net.config.clone();
-    net.clients[0] = Client::new(config, 2, net.both());
+    let config = net.client_config();
+    net.clients[0] = Client::new(config, 2, net.now);
     let (previous, outputs) = refuse(&mut net, held());
     assert_eq!(previous, None);
     assert!(matches!(

@@ -4,30 +4,18 @@ use std::time::Duration;
 
 use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{GroupId, NodeId, SessionId};
-use polyfs_schema::limits::LOCK_CALLS_ASKED;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::{LOCK_CALLS_ASKED, LOCKS_CONTENDED};
 use polyfs_schema::locks::Locks;
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::LockRecord as Record;
 use polyfs_schema::request::{LeaseKind, LeaseSerial, Recall, RecallKind};
-use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, Reply};
 
-use super::content::{create, open};
-use super::harness::Net;
+use super::script::{A, B, READ, SECOND, create, expire_session, open, with_file};
+use crate::calls::{self, File, created};
+use crate::cluster::{Cluster, ROOT};
 use crate::rng::Rng;
-
-pub(super) const A: LockOwner = LockOwner(1);
-pub(super) const B: LockOwner = LockOwner(2);
-
-const READ: OpenFlags = OpenFlags {
-    read: true,
-    write: false,
-    append: false,
-    truncate: false,
-    sync: false,
-    direct: false,
-    exclusive: false,
-};
 
 const fn byte(at: u64) -> LockRange {
     LockRange {
@@ -44,12 +32,7 @@ const fn elsewhere(at: u64) -> LockRange {
 }
 
 pub(super) const fn set(ino: Ino, owner: LockOwner, at: u64) -> Call {
-    Call::SetLock {
-        ino,
-        owner,
-        lock: byte(at),
-        wait: false,
-    }
+    calls::set_lock(ino, owner, byte(at), false)
 }
 
 const fn test(ino: Ino, owner: LockOwner, at: u64) -> Call {
@@ -58,18 +41,13 @@ const fn test(ino: Ino, owner: LockOwner, at: u64) -> Call {
 }
 
 pub(super) const fn unlock(ino: Ino, owner: LockOwner, at: u64) -> Call {
-    Call::Unlock {
-        ino,
-        owner,
-        start: at,
-        end: at,
-    }
+    calls::unlock(ino, owner, at, at)
 }
 
 /// Makes lock calls until the mount has the file's delegation. It then holds byte 0.
-pub(super) fn delegate(net: &mut Net, client: usize, ino: Ino) {
+pub(super) fn delegate(net: &mut Cluster, client: usize, ino: Ino) {
     for _ in 0..LOCK_CALLS_ASKED {
-        assert_eq!(net.call(client, set(ino, A, 0)), Ok(Reply::Done));
+        assert_eq!(net.call_on(client, set(ino, A, 0)), Ok(Reply::Done));
     }
 }
 
@@ -87,7 +65,7 @@ fn recall(ino: Ino, grant: u64) -> Input {
     }
 }
 
-fn shared_file(net: &mut Net) -> (Ino, Handle) {
+fn shared_file(net: &mut Cluster) -> File {
     let (ino, handle) = create(net, 0);
     open(net, 1, ino, READ);
     (ino, handle)
@@ -95,195 +73,190 @@ fn shared_file(net: &mut Net) -> (Ino, Handle) {
 
 #[test]
 fn delegated_lock_calls_send_no_requests() {
-    let mut net = Net::new(2, 1);
+    let mut net = Cluster::seeded(2, 1);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    let (executed, before) = (net.cluster.executed, net.now);
-    assert_eq!(net.call(0, set(ino, B, 1)), Ok(Reply::Done));
-    assert_eq!(net.call(0, set(ino, B, 0)), Err(FsError::WouldBlock));
-    assert_eq!(net.call(0, test(ino, B, 0)), Ok(Reply::Lock(Some(byte(0)))));
-    assert_eq!(net.call(0, unlock(ino, A, 0)), Ok(Reply::Done));
-    assert_eq!(net.call(0, test(ino, B, 0)), Ok(Reply::Lock(None)));
-    assert_eq!((net.cluster.executed, net.now), (executed, before));
+    let (executed, before) = (net.trace.meta_entries(), net.now.mono);
+    assert_eq!(net.call(set(ino, B, 1)), Ok(Reply::Done));
+    assert_eq!(net.call(set(ino, B, 0)), Err(FsError::WouldBlock));
+    assert_eq!(net.call(test(ino, B, 0)), Ok(Reply::Lock(Some(byte(0)))));
+    assert_eq!(net.call(unlock(ino, A, 0)), Ok(Reply::Done));
+    assert_eq!(net.call(test(ino, B, 0)), Ok(Reply::Lock(None)));
+    assert_eq!((net.trace.meta_entries(), net.now.mono), (executed, before));
 }
 
 #[test]
 fn delegated_locks_conflict_with_other_mounts() {
-    let mut net = Net::new(2, 2);
+    let mut net = Cluster::seeded(2, 2);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.call(0, set(ino, B, 1)).unwrap();
-    net.call(0, unlock(ino, A, 0)).unwrap();
+    net.call(set(ino, B, 1)).unwrap();
+    net.call(unlock(ino, A, 0)).unwrap();
     let found = Reply::Lock(Some(elsewhere(1)));
-    assert_eq!(net.call(1, test(ino, A, 1)), Ok(found));
-    assert!(net.cluster.lock_recalls > 0);
-    assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
-    assert_eq!(net.call(1, set(ino, A, 0)), Ok(Reply::Done), "it was freed");
+    assert_eq!(net.call_on(1, test(ino, A, 1)), Ok(found));
+    assert!(net.trace.recalls.contains(&RecallKind::Locks));
+    assert_eq!(net.call_on(1, set(ino, A, 1)), Err(FsError::WouldBlock));
+    assert_eq!(
+        net.call_on(1, set(ino, A, 0)),
+        Ok(Reply::Done),
+        "it was freed"
+    );
     // After three useless delegations the locks are contended, so the region manages them for a while.
-    net.call(1, unlock(ino, A, 0)).unwrap();
-    net.call(0, unlock(ino, B, 1)).unwrap();
+    net.call_on(1, unlock(ino, A, 0)).unwrap();
+    net.call(unlock(ino, B, 1)).unwrap();
     for turn in 0..9 {
-        assert_eq!(net.call(0, set(ino, A, 0)), Ok(Reply::Done));
-        let is_delegated = net.cluster.locks[&ino].delegated.is_some();
-        // Each operation takes a second here, so the pause ends once, and the next useless delegation renews it.
+        assert_eq!(net.call(set(ino, A, 0)), Ok(Reply::Done));
+        let is_delegated = net.locks(ino).delegated.is_some();
+        // The pause ends once, and the next useless delegation renews it.
         assert_eq!(is_delegated, turn < 3 || turn == 7, "turn {turn}");
-        assert_eq!(net.call(1, set(ino, A, 0)), Err(FsError::WouldBlock));
+        assert_eq!(net.call_on(1, set(ino, A, 0)), Err(FsError::WouldBlock));
+        net.pass(LOCKS_CONTENDED / 5);
     }
 }
 
 #[test]
 fn a_lost_recall_is_repeated_by_the_waiting_request() {
-    let mut net = Net::new(2, 3);
+    let mut net = Cluster::seeded(2, 3);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.cluster.recalls_lost = true;
-    let waits = net.start(1, set(ino, A, 0));
+    net.faults.lost_recalls = Some(RecallKind::Locks);
+    let waits = net.start_on(1, set(ino, A, 0));
     net.pass(Duration::from_secs(5));
-    assert!(!net.outcomes.contains_key(&(1, waits)), "it is no conflict");
-    net.cluster.recalls_lost = false;
-    net.pass(Duration::from_secs(1));
-    assert_eq!(net.outcomes[&(1, waits)], Err(FsError::WouldBlock));
+    assert!(!net.has_finished(waits), "it is no conflict");
+    net.faults.lost_recalls = None;
+    net.pass(SECOND);
+    assert_eq!(net.outcome(waits).unwrap(), Err(FsError::WouldBlock));
 }
 
 #[test]
 fn spurious_and_late_recalls_are_harmless() {
-    let mut net = Net::new(2, 4);
+    let mut net = Cluster::seeded(2, 4);
     let (ino, _) = shared_file(&mut net);
-    net.input(0, recall(ino, 40));
-    net.pass(Duration::from_secs(1));
+    net.input(recall(ino, 40));
+    net.pass(SECOND);
     delegate(&mut net, 0, ino);
-    net.input(0, recall(ino, 40));
-    assert_eq!(net.call(0, set(ino, B, 1)), Ok(Reply::Done));
-    net.call(1, test(ino, A, 0)).unwrap();
-    net.input(0, recall(ino, 1));
-    net.input(0, recall(ino, 1));
-    net.pass(Duration::from_secs(1));
-    assert_eq!(net.call(1, set(ino, A, 0)), Err(FsError::WouldBlock));
-    assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
+    net.input(recall(ino, 40));
+    assert_eq!(net.call(set(ino, B, 1)), Ok(Reply::Done));
+    net.call_on(1, test(ino, A, 0)).unwrap();
+    net.input(recall(ino, 1));
+    net.input(recall(ino, 1));
+    net.pass(SECOND);
+    assert_eq!(net.call_on(1, set(ino, A, 0)), Err(FsError::WouldBlock));
+    assert_eq!(net.call_on(1, set(ino, A, 1)), Err(FsError::WouldBlock));
 }
 
 /// The recall overtakes the grant. The mount returns the granted locks unchanged, without using them.
 #[test]
 fn a_recall_before_the_grant_returns_the_delegation_unused() {
-    let mut net = Net::new(2, 5);
+    let mut net = Cluster::seeded(2, 5);
     let (ino, _) = shared_file(&mut net);
     for _ in 1..LOCK_CALLS_ASKED {
-        net.call(0, set(ino, A, 0)).unwrap();
+        net.call(set(ino, A, 0)).unwrap();
     }
-    let wished = net.start(0, set(ino, A, 1));
-    net.input(0, recall(ino, 1));
-    net.pass(Duration::from_secs(1));
-    assert_eq!(net.outcomes[&(0, wished)], Ok(Reply::Done));
+    let wished = net.start(set(ino, A, 1));
+    net.input(recall(ino, 1));
+    net.pass(SECOND);
+    assert_eq!(net.outcome(wished).unwrap(), Ok(Reply::Done));
     for at in [0, 1] {
-        assert_eq!(net.call(1, set(ino, A, at)), Err(FsError::WouldBlock));
+        assert_eq!(net.call_on(1, set(ino, A, at)), Err(FsError::WouldBlock));
     }
 }
 
 #[test]
 fn a_delegation_is_returned_on_the_last_close_and_on_unmount() {
-    let mut net = Net::new(2, 6);
+    let mut net = Cluster::seeded(2, 6);
     let (ino, handle) = shared_file(&mut net);
-    let again = open(&mut net, 0, ino, READ);
+    let (_, again) = open(&mut net, 0, ino, READ);
     delegate(&mut net, 0, ino);
     let release = |handle, owner| Call::Release { ino, handle, owner };
-    net.call(0, release(again, None)).unwrap();
-    net.pass(Duration::from_secs(1));
-    let executed = net.cluster.executed;
-    net.call(0, set(ino, A, 1)).unwrap();
-    assert_eq!(net.cluster.executed, executed, "it is still open");
-    net.call(0, release(handle, Some(A))).unwrap();
-    net.pass(Duration::from_secs(1));
-    assert_eq!(net.cluster.locks[&ino], Record::default());
+    net.call(release(again, None)).unwrap();
+    net.pass(SECOND);
+    let executed = net.trace.meta_entries();
+    net.call(set(ino, A, 1)).unwrap();
+    assert_eq!(net.trace.meta_entries(), executed, "it is still open");
+    net.call(release(handle, Some(A))).unwrap();
+    net.pass(SECOND);
+    assert_eq!(net.locks(ino), Record::default());
     open(&mut net, 0, ino, READ);
     delegate(&mut net, 0, ino);
-    net.input(0, Input::Unmount);
+    net.input(Input::Unmount);
     net.pass(Duration::from_secs(5));
-    assert_eq!(net.gone, [0]);
-    assert_eq!(net.call(1, set(ino, A, 1)), Ok(Reply::Done));
-    assert_eq!(net.call(1, set(ino, A, 0)), Err(FsError::WouldBlock));
-    assert_eq!(net.cluster.lock_recalls, 0);
+    assert!(net.trace.has_unmounted);
+    assert_eq!(net.call_on(1, set(ino, A, 1)), Ok(Reply::Done));
+    assert_eq!(net.call_on(1, set(ino, A, 0)), Err(FsError::WouldBlock));
+    assert!(!net.trace.recalls.contains(&RecallKind::Locks));
 }
 
 /// If the session has ended, another mount may have acquired the lock.
 #[test]
 fn no_lock_is_granted_locally_while_the_session_is_uncertain() {
-    let mut net = Net::new(2, 7);
+    let mut net = Cluster::seeded(2, 7);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.master_unreachable = true;
+    net.faults.master_unreachable = true;
     net.pass(Duration::from_secs(12));
-    net.cluster.end_session(SessionId(1));
-    assert_eq!(net.call(1, set(ino, A, 1)), Ok(Reply::Done));
-    let asked = net.start(0, set(ino, B, 1));
-    net.pass(Duration::from_secs(1));
-    assert_ne!(net.outcomes.get(&(0, asked)), Some(&Ok(Reply::Done)));
+    expire_session(&mut net);
+    assert_eq!(net.call_on(1, set(ino, A, 1)), Ok(Reply::Done));
+    let asked = net.start(set(ino, B, 1));
+    net.pass(SECOND);
+    assert_ne!(net.outcome(asked), Some(Ok(Reply::Done)));
 }
 
 /// The region knows that the session is alive, so its lock requests need not wait for the master.
 #[test]
 fn the_region_grants_locks_while_the_master_is_unreachable() {
-    let mut net = Net::new(2, 7);
+    let mut net = Cluster::seeded(2, 7);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.master_unreachable = true;
+    net.faults.master_unreachable = true;
     net.pass(Duration::from_secs(12));
-    assert_eq!(net.call(0, set(ino, B, 1)), Ok(Reply::Done));
-    assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
+    assert_eq!(net.call(set(ino, B, 1)), Ok(Reply::Done));
+    assert_eq!(net.call_on(1, set(ino, A, 1)), Err(FsError::WouldBlock));
 }
 
 #[test]
 fn delegations_end_with_the_session() {
-    let mut net = Net::new(2, 8);
+    let mut net = Cluster::seeded(2, 8);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.cluster.end_session(SessionId(1));
-    assert_eq!(net.call(1, set(ino, A, 0)), Ok(Reply::Done));
+    expire_session(&mut net);
+    assert_eq!(net.call_on(1, set(ino, A, 0)), Ok(Reply::Done));
     net.pass(Duration::from_secs(3));
-    assert_eq!(net.call(0, set(ino, B, 0)), Err(FsError::WouldBlock));
+    assert_eq!(net.call(set(ino, B, 0)), Err(FsError::WouldBlock));
 }
 
 /// Each mount fills all its slots with requests for locks that are delegated to the other.
 #[test]
 fn two_mounts_that_wait_for_each_other_in_all_slots_do_not_deadlock() {
-    let mut net = Net::new(2, 9);
+    let mut net = Cluster::seeded(2, 9);
     let (mine, _) = shared_file(&mut net);
-    let make = |name: &[u8]| Call::Create {
-        dir: super::cluster::ROOT,
-        name: name.to_vec(),
-        new: super::cluster::kind_of(polyfs_schema::attr::FileKind::Regular),
-        flags: READ,
-    };
-    let Ok(Reply::Created(attr, _)) = net.call(1, make(b"theirs")) else {
-        panic!("not created");
-    };
+    let (theirs, _) = created(net.call_on(1, calls::create(ROOT, "theirs")));
     delegate(&mut net, 0, mine);
-    delegate(&mut net, 1, attr.ino);
-    net.cluster.recalls_lost = true;
+    delegate(&mut net, 1, theirs);
+    net.faults.lost_recalls = Some(RecallKind::Locks);
+    let mut ids = Vec::new();
     for owner in 2..90 {
-        net.start(0, set(attr.ino, LockOwner(owner), 0));
-        net.start(1, set(mine, LockOwner(owner), 0));
+        ids.push(net.start(set(theirs, LockOwner(owner), 0)));
+        ids.push(net.start_on(1, set(mine, LockOwner(owner), 0)));
     }
-    net.pass(Duration::from_secs(2));
-    let before = net.outcomes.len();
-    net.cluster.recalls_lost = false;
-    let done = |net: &Net| net.outcomes.len() == before + 2 * 88;
-    assert!(
-        net.run_until(Duration::from_secs(5), done),
-        "all are answered"
-    );
-    let blocked = |outcome: &&polyfs_schema::vfs::Outcome| **outcome == Err(FsError::WouldBlock);
-    assert_eq!(net.outcomes.values().filter(blocked).count(), 2 * 88);
+    net.pass(2 * SECOND);
+    assert!(!ids.iter().any(|id| net.has_finished(*id)));
+    net.faults.lost_recalls = None;
+    net.pass(5 * SECOND);
+    for id in ids {
+        assert_eq!(net.outcome(id), Some(Err(FsError::WouldBlock)));
+    }
 }
 
 /// Sequential calls from several mounts and owners, while messages are lost, delayed and duplicated.
 #[test]
 fn locks_behave_as_on_one_machine_despite_message_faults() {
     for seed in 0..60 {
-        let mut net = Net::new(2, seed);
+        let mut net = Cluster::seeded(2, seed);
         net.clients[0].delegate_locks_from(1 + u32::try_from(seed % 3).unwrap());
         net.clients[1].delegate_locks_from(1);
         let (ino, _) = shared_file(&mut net);
-        net.loss_percent = seed % 4 * 6;
+        net.network.loss_percent = seed % 4 * 6;
         let mut expected = Locks::default();
         let mut rng = Rng::new(seed);
         for step in 0..80 {
@@ -316,7 +289,11 @@ fn locks_behave_as_on_one_machine_despite_message_faults() {
                     (set(ino, owner, at), taken.map(|()| Reply::Done))
                 }
             };
-            assert_eq!(net.call(client, call), outcome, "seed {seed}, step {step}");
+            assert_eq!(
+                net.call_on(client, call),
+                outcome,
+                "seed {seed}, step {step}"
+            );
         }
     }
 }
@@ -326,10 +303,10 @@ fn locks_behave_as_on_one_machine_despite_message_faults() {
 #[test]
 fn calls_during_a_grant_or_return_take_effect_exactly_once() {
     for seed in 0..60 {
-        let mut net = Net::new(2, 100 + seed);
+        let mut net = Cluster::seeded(2, 100 + seed);
         net.clients[0].delegate_locks_from(1);
         let (ino, _) = shared_file(&mut net);
-        net.loss_percent = seed % 4 * 6;
+        net.network.loss_percent = seed % 4 * 6;
         let mut rng = Rng::new(seed);
         let mut held = [false; 6];
         for round in 0..10 {
@@ -341,22 +318,22 @@ fn calls_during_a_grant_or_return_take_effect_exactly_once() {
                 }
                 let call = if *held { unlock } else { set };
                 *held = !*held;
-                calls.push(net.start(0, call(ino, owner, at)));
+                calls.push(net.start(call(ino, owner, at)));
             }
             if rng.below_u64(3) == 0 {
-                net.start(1, test(ino, A, 9));
+                net.start_on(1, test(ino, A, 9));
             }
-            let done = |net: &Net| calls.iter().all(|id| net.outcomes.contains_key(&(0, *id)));
+            let done = |net: &Cluster| calls.iter().all(|id| net.has_finished(*id));
             assert!(
                 net.run_until(Duration::from_secs(20), done),
                 "seed {seed}, round {round}"
             );
             for id in &calls {
-                assert_eq!(net.outcomes[&(0, *id)], Ok(Reply::Done), "seed {seed}");
+                assert_eq!(net.outcome(*id).unwrap(), Ok(Reply::Done), "seed {seed}");
             }
         }
         for (at, held) in held.into_iter().enumerate() {
-            let found = net.call(1, test(ino, A, at as u64));
+            let found = net.call_on(1, test(ino, A, at as u64));
             assert_eq!(
                 found,
                 Ok(Reply::Lock(held.then_some(elsewhere(at as u64)))),
@@ -370,28 +347,18 @@ fn calls_during_a_grant_or_return_take_effect_exactly_once() {
 /// then.
 #[test]
 fn a_lock_granted_after_a_close_is_released_by_the_next_close() {
-    let mut net = Net::new(2, 30);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(2, 30);
     open(&mut net, 1, file.0, READ);
-    assert_eq!(net.call(1, set(file.0, B, 0)), Ok(Reply::Done));
-    let waits = Call::SetLock {
-        ino: file.0,
-        owner: A,
-        lock: byte(0),
-        wait: true,
-    };
-    let waits = net.start(0, waits);
+    assert_eq!(net.call_on(1, set(file.0, B, 0)), Ok(Reply::Done));
+    let waits = calls::set_lock(file.0, A, byte(0), true);
+    let waits = net.start(waits);
     net.pass(Duration::from_millis(50));
-    let close = Call::Flush {
-        ino: file.0,
-        handle: file.1,
-        owner: A,
-    };
-    assert_eq!(net.call(0, close.clone()), Ok(Reply::Done));
-    assert_eq!(net.call(1, unlock(file.0, B, 0)), Ok(Reply::Done));
+    let close = calls::flush(file, A);
+    assert_eq!(net.call(close.clone()), Ok(Reply::Done));
+    assert_eq!(net.call_on(1, unlock(file.0, B, 0)), Ok(Reply::Done));
     net.pass(Duration::from_secs(5));
-    assert_eq!(net.outcomes[&(0, waits)], Ok(Reply::Done));
-    assert_eq!(net.call(1, set(file.0, B, 0)), Err(FsError::WouldBlock));
-    assert_eq!(net.call(0, close), Ok(Reply::Done));
-    assert_eq!(net.call(1, set(file.0, B, 0)), Ok(Reply::Done));
+    assert_eq!(net.outcome(waits).unwrap(), Ok(Reply::Done));
+    assert_eq!(net.call_on(1, set(file.0, B, 0)), Err(FsError::WouldBlock));
+    assert_eq!(net.call(close), Ok(Reply::Done));
+    assert_eq!(net.call_on(1, set(file.0, B, 0)), Ok(Reply::Done));
 }

@@ -1,8 +1,6 @@
-//! Tests of the client over a small scripted cluster.
-#![expect(clippy::too_many_lines, reason = "the cluster is a toy")]
+//! Tests of the client on a seeded network, with scripted outages and forged messages.
 
 mod barriers;
-mod cluster;
 mod content;
 mod deadlines;
 mod denied;
@@ -10,7 +8,6 @@ mod diagnosis;
 mod exclusive;
 mod handles;
 mod handover;
-mod harness;
 mod interrupts;
 mod locks;
 mod lost_leases;
@@ -22,6 +19,7 @@ mod own_writes;
 mod pages;
 mod reclaim;
 mod region_map;
+mod script;
 mod slow_links;
 mod times;
 mod troubles;

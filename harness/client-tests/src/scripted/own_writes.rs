@@ -5,36 +5,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_schema::attr::{Attr, SetAttr};
-use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, Handle};
+use polyfs_schema::vfs::Call;
 
-use super::content::{BOTH, create, open, sync, write};
-use super::harness::Net;
-use super::names::attr;
+use super::script::{BOTH, lose_lease, open, sync, with_content, write};
+use crate::calls::{self, File, attr};
+use crate::cluster::Cluster;
 
-type File = (Ino, Handle);
-
-fn request(net: &mut Net, (ino, handle): File, request: AttrRequest) -> (Attr, AttrReply) {
+fn request(net: &mut Cluster, (ino, handle): File, request: AttrRequest) -> (Attr, AttrReply) {
     let call = match request {
         AttrRequest::Read => Call::Revalidate { ino, handle },
         AttrRequest::Entry | AttrRequest::Stat => Call::GetAttr { ino },
     };
-    let attr = attr(net.call(0, call));
-    let now = net.both();
+    let attr = attr(net.call(call));
+    let now = net.now;
     let reply = net.clients[0].attr_reply(now, request, &attr);
     (attr, reply)
 }
 
-fn reply(net: &mut Net, file: File, kind: AttrRequest) -> AttrReply {
+fn reply(net: &mut Cluster, file: File, kind: AttrRequest) -> AttrReply {
     request(net, file, kind).1
 }
 
 /// A file that mount 0 has read and then written, and the reply that keeps its pages.
-fn rewritten() -> (Net, File, AttrReply) {
-    let mut net = Net::new(2, 1);
-    let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, b"old");
-    sync(&mut net, 0, file.0);
+fn rewritten() -> (Cluster, File, AttrReply) {
+    let (mut net, file) = with_content(2, 1, b"old");
     assert_eq!(
         reply(&mut net, file, AttrRequest::Stat),
         AttrReply::Current,
@@ -62,31 +56,20 @@ fn the_mtime_is_held_back_across_writes_and_syncs() {
 
 #[test]
 fn every_other_change_of_the_content_shows_in_the_mtime() {
-    let changes: [fn(&mut Net, File); 4] = [
+    let changes: [fn(&mut Cluster, File); 4] = [
         |net, (ino, _)| {
-            let theirs = (ino, open(net, 1, ino, BOTH));
+            let theirs = open(net, 1, ino, BOTH);
             write(net, 1, theirs, 0, b"far");
         },
-        |net, _| net.lose_leases(|_| {}),
+        |net, (ino, _)| lose_lease(net, ino),
         |net, (ino, handle)| {
             let data = Bytes::from_static(b"tail");
-            let append = Call::Write {
-                ino,
-                handle,
-                offset: None,
-                data,
-                mapped: false,
-            };
-            net.call(0, append).unwrap();
+            let append = calls::write((ino, handle), None, data);
+            net.call(append).unwrap();
         },
         |net, (ino, _)| {
-            let truncate = Call::SetAttr {
-                ino,
-                set: SetAttr::default(),
-                size: Some(1),
-                handle: None,
-            };
-            net.call(0, truncate).unwrap();
+            let truncate = calls::truncate(ino, 1);
+            net.call(truncate).unwrap();
         },
     ];
     for (number, change) in changes.into_iter().enumerate() {
@@ -106,7 +89,7 @@ fn every_other_change_of_the_content_shows_in_the_mtime() {
 #[test]
 fn no_mtime_is_held_back_while_stale_pages_may_remain() {
     let (mut net, file, _) = rewritten();
-    let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
+    let theirs = open(&mut net, 1, file.0, BOTH);
     write(&mut net, 1, theirs, 0, b"far");
     for _ in 0..2 {
         write(&mut net, 0, file, 0, b"own");
@@ -129,16 +112,7 @@ fn the_kernel_stores_new_permissions() {
         mode: Some(0o400),
         ..SetAttr::default()
     };
-    net.call(
-        1,
-        Call::SetAttr {
-            ino: file.0,
-            set,
-            size: None,
-            handle: None,
-        },
-    )
-    .unwrap();
+    net.call_on(1, calls::set_attr(file.0, set)).unwrap();
     let (shown, reply) = request(&mut net, file, AttrRequest::Stat);
     assert_eq!((shown.mode, reply), (0o400, AttrReply::Current));
 }

@@ -1,42 +1,33 @@
 //! When the kernel may keep a file's cached pages, and how writes through memory mappings are saved.
 
-use bytes::Bytes;
-use polyfs_client::port::Input;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::LEASE_TERM;
-use polyfs_schema::place::Ino;
-use polyfs_schema::request::{LeaseKind, Recall, RecallKind};
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply, SeekWhat};
+use polyfs_schema::request::{LeaseKind, MetaQuery, RecallKind};
+use polyfs_schema::vfs::{Call, OpenFlags, Outcome, Reply, SeekWhat};
 
-use super::content::{BOTH, create, open, read, sync, write};
-use super::harness::Net;
-use super::names::attr;
+use super::script::{
+    BOTH, forge_recall, lose_lease, open, read, sync, take_over, with_content, with_file, write,
+};
+use crate::calls::{self, File, attr};
+use crate::cluster::Cluster;
 
-fn close(net: &mut Net, client: usize, ino: Ino, handle: Handle) {
+fn close(net: &mut Cluster, client: usize, (ino, handle): File) {
     let owner = polyfs_schema::vfs::LockOwner(1);
     let flush = Call::Flush { ino, handle, owner };
-    assert_eq!(net.call(client, flush), Ok(Reply::Done));
-    let release = Call::Release {
-        ino,
-        handle,
-        owner: None,
-    };
-    assert_eq!(net.call(client, release), Ok(Reply::Done));
+    assert_eq!(net.call_on(client, flush), Ok(Reply::Done));
+    let release = calls::release((ino, handle));
+    assert_eq!(net.call_on(client, release), Ok(Reply::Done));
 }
 
-fn keeps(net: &Net, client: usize, handle: Handle) -> bool {
-    net.clients[client].keeps_pages(net.both(), handle)
+fn keeps(net: &Cluster, client: usize, (_, handle): File) -> bool {
+    net.clients[client].keeps_pages(net.now, handle)
 }
 
 #[test]
 fn pages_are_kept_from_first_use_until_another_mount_writes() {
-    let mut net = Net::new(2, 1);
-    let (ino, handle) = create(&mut net, 0);
-    write(&mut net, 0, (ino, handle), 0, b"mine");
-    sync(&mut net, 0, ino);
-    close(&mut net, 0, ino, handle);
+    let (mut net, (ino, handle)) = with_content(2, 1, b"mine");
+    close(&mut net, 0, (ino, handle));
     let again = open(&mut net, 0, ino, BOTH);
     assert!(keeps(&net, 0, again), "only this mount wrote");
 
@@ -45,62 +36,50 @@ fn pages_are_kept_from_first_use_until_another_mount_writes() {
         !keeps(&net, 1, theirs),
         "the state of its kernel is unknown"
     );
-    assert_eq!(&read(&mut net, 1, (ino, theirs), 0, 9)[..], b"mine");
+    assert_eq!(&read(&mut net, 1, theirs, 0, 9)[..], b"mine");
     // The first open got no lease, because the other mount held it, so it proves nothing about the kernel's pages.
     let more = open(&mut net, 1, ino, BOTH);
     assert!(!keeps(&net, 1, more), "its kernel has yet to open the file");
-    assert_eq!(&read(&mut net, 1, (ino, more), 0, 9)[..], b"mine");
+    assert_eq!(&read(&mut net, 1, more, 0, 9)[..], b"mine");
     let more = open(&mut net, 1, ino, BOTH);
     assert!(keeps(&net, 1, more), "its kernel has opened the file");
-    write(&mut net, 1, (ino, theirs), 0, b"your");
+    write(&mut net, 1, theirs, 0, b"your");
     sync(&mut net, 1, ino);
 
     assert!(!keeps(&net, 0, again), "recalled");
-    assert_eq!(&read(&mut net, 0, (ino, again), 0, 9)[..], b"your");
+    assert_eq!(&read(&mut net, 0, again, 0, 9)[..], b"your");
     let later = open(&mut net, 0, ino, BOTH);
     assert!(!keeps(&net, 0, later), "another mount wrote");
-    assert_eq!(&read(&mut net, 0, (ino, later), 0, 9)[..], b"your");
+    assert_eq!(&read(&mut net, 0, later, 0, 9)[..], b"your");
     let last = open(&mut net, 0, ino, BOTH);
     assert!(keeps(&net, 0, last));
 }
 
 #[test]
 fn revalidation_sends_no_request_while_the_lease_lasts() {
-    let mut net = Net::new(2, 2);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(2, 2);
     write(&mut net, 0, file, 0, b"hello");
     let look = |handle| Call::Revalidate {
         ino: file.0,
         handle,
     };
-    let before = net.now;
-    assert_eq!(attr(net.call(0, look(file.1))).size, 5);
-    assert_eq!(net.now, before, "answered at once");
+    let before = net.now.mono;
+    assert_eq!(attr(net.call(look(file.1))).size, 5);
+    assert_eq!(net.now.mono, before, "answered at once");
     // Another mount extends the file, which a reader must notice.
     let theirs = open(&mut net, 1, file.0, BOTH);
-    write(&mut net, 1, (file.0, theirs), 5, b" world");
+    write(&mut net, 1, theirs, 5, b" world");
     sync(&mut net, 1, file.0);
     // Whatever the times were set to, the kernel first sees a different mtime, then the true one.
-    let first = attr(net.call(0, look(file.1)));
-    let then = attr(net.call(0, look(file.1)));
+    let first = attr(net.call(look(file.1)));
+    let then = attr(net.call(look(file.1)));
     assert_eq!((first.size, then.size), (11, 11));
     assert_ne!(first.mtime, then.mtime);
-    assert_eq!(then.mtime, net.cluster.inodes[&file.0].attr.mtime);
+    assert_eq!(then.mtime, net.inode(file.0).mtime);
 }
 
-/// The kernel's write-back of a page that a process changed through a mapping.
-fn saves_page((ino, handle): (Ino, Handle), page: &[u8]) -> Call {
-    Call::Write {
-        ino,
-        handle,
-        offset: Some(0),
-        data: Bytes::copy_from_slice(page),
-        mapped: true,
-    }
-}
-
-fn save_page(net: &mut Net, client: usize, file: (Ino, Handle), page: &[u8]) -> Outcome {
-    net.call(client, saves_page(file, page))
+fn save_page(net: &mut Cluster, client: usize, file: File, page: &[u8]) -> Outcome {
+    net.call_on(client, calls::write_mapped(file, page))
 }
 
 /// A leader dies. Its successor is elected after the lease has expired, but still counts it as held. Only the kernel
@@ -108,17 +87,14 @@ fn save_page(net: &mut Net, client: usize, file: (Ino, Handle), page: &[u8]) -> 
 #[test]
 fn a_mapped_page_is_saved_on_recall_even_after_the_lease_expired() {
     for seed in 0..20 {
-        let mut net = Net::new(2, seed);
-        let file = create(&mut net, 0);
-        write(&mut net, 0, file, 0, b"abc");
-        sync(&mut net, 0, file.0);
+        let (mut net, file) = with_content(2, seed, b"abc");
         assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
-        net.unsaved = Some((0, saves_page(file, b"Abc")));
-        net.partitioned = true;
+        net.dirty_page = Some(calls::write_mapped(file, b"Abc"));
+        net.faults.partitioned = true;
         net.pass(LEASE_TERM * 2);
-        net.partitioned = false;
+        net.faults.partitioned = false;
 
-        let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
+        let theirs = open(&mut net, 1, file.0, BOTH);
         let found = read(&mut net, 1, theirs, 0, 9);
         assert_eq!(&found[..], b"Abc", "seed {seed}");
     }
@@ -128,15 +104,19 @@ fn a_mapped_page_is_saved_on_recall_even_after_the_lease_expired() {
 /// requested the exclusive lease before releasing that one, it would queue behind the mount that waits for the release.
 #[test]
 fn a_shared_lease_is_released_at_once_despite_mapped_pages() {
-    let mut net = Net::new(2, 5);
-    let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, b"abc");
-    sync(&mut net, 0, file.0);
+    let (mut net, file) = with_content(2, 5, b"abc");
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
-    let mine = net.clients[0].session_id().expect("it is open");
-    net.lose_leases(|cluster| drop(cluster.grant(mine, file.0, LeaseKind::Shared)));
+    lose_lease(&mut net, file.0);
+    let open_shared = MetaQuery::Open {
+        ino: file.0,
+        lease: LeaseKind::Shared,
+        patient: true,
+        held: None,
+    };
+    let session = net.clients[0].session_id().expect("it is open");
+    net.query_as(session, file.0.place(), open_shared);
 
-    let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
+    let theirs = open(&mut net, 1, file.0, BOTH);
     write(&mut net, 1, theirs, 0, b"Abc");
     assert_eq!(&read(&mut net, 1, theirs, 0, 9)[..], b"Abc");
 }
@@ -144,22 +124,19 @@ fn a_shared_lease_is_released_at_once_despite_mapped_pages() {
 /// The mounts change different bytes of one page. The older page would undo what the other mount has synced.
 #[test]
 fn a_stale_mapped_page_does_not_overwrite_newer_data() {
-    let mut net = Net::new(2, 3);
-    let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, b"abc");
-    sync(&mut net, 0, file.0);
+    let (mut net, file) = with_content(2, 3, b"abc");
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
-    net.lose_leases(|_| {});
-    let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
-    write(&mut net, 1, theirs, 2, b"C");
-    sync(&mut net, 1, file.0);
+    take_over(&mut net, file.0, |net, rival, file| {
+        write(net, rival, file, 2, b"C")
+    });
+    let theirs = open(&mut net, 1, file.0, BOTH);
 
     let saved = save_page(&mut net, 0, file, b"Abc");
     assert_eq!(saved, Err(FsError::Io));
     sync(&mut net, 0, file.0);
     assert_eq!(&read(&mut net, 1, theirs, 0, 9)[..], b"abC");
 
-    let again = (file.0, open(&mut net, 0, file.0, BOTH));
+    let again = open(&mut net, 0, file.0, BOTH);
     assert_eq!(&read(&mut net, 0, again, 0, 9)[..], b"abC");
     assert_eq!(
         save_page(&mut net, 0, again, b"AbC"),
@@ -171,9 +148,8 @@ fn a_stale_mapped_page_does_not_overwrite_newer_data() {
 /// The kernel drops its pages before the lease is released.
 #[test]
 fn mounts_that_write_through_mappings_take_turns() {
-    let mut net = Net::new(2, 4);
-    let ours = create(&mut net, 0);
-    let theirs = (ours.0, open(&mut net, 1, ours.0, BOTH));
+    let (mut net, ours) = with_file(2, 4);
+    let theirs = open(&mut net, 1, ours.0, BOTH);
     for turn in 0..10 {
         let (client, file) = [(0, ours), (1, theirs)][turn % 2];
         let before = read(&mut net, client, file, 0, 9);
@@ -186,10 +162,7 @@ fn mounts_that_write_through_mappings_take_turns() {
 /// P8: a store through a mapping is not reported. So a handle that could make one reads under the exclusive lease.
 #[test]
 fn a_writable_handle_reads_under_the_exclusive_lease() {
-    let mut net = Net::new(2, 6);
-    let ours = create(&mut net, 0);
-    write(&mut net, 0, ours, 0, b"abc");
-    sync(&mut net, 0, ours.0);
+    let (mut net, ours) = with_content(2, 6, b"abc");
     let readers = OpenFlags {
         write: false,
         ..BOTH
@@ -197,19 +170,18 @@ fn a_writable_handle_reads_under_the_exclusive_lease() {
     for (flags, least) in [(readers, LeaseKind::Shared), (BOTH, LeaseKind::Exclusive)] {
         // The first mount reads first, so it holds the lease and keeps as much of it as it may.
         read(&mut net, 0, ours, 0, 3);
-        let theirs = (ours.0, open(&mut net, 1, ours.0, flags));
+        let theirs = open(&mut net, 1, ours.0, flags);
         assert_eq!(&read(&mut net, 1, theirs, 0, 3)[..], b"abc");
-        let session = net.clients[1].session_id().expect("it is open");
-        assert_eq!(net.cluster.held_by(session, ours.0), Some(least));
-        close(&mut net, 1, theirs.0, theirs.1);
+
+        assert_eq!(net.trace.lease(1, ours.0), Some(least));
+        close(&mut net, 1, theirs);
     }
 }
 
 /// The kernel writes mapped pages back whenever it likes, and a sparse copy may seek for data before that.
 #[test]
 fn a_hole_that_a_writer_has_mapped_is_reported_as_data() {
-    let mut net = Net::new(1, 19);
-    let file = create(&mut net, 0);
+    let (mut net, file) = with_file(1, 19);
     let size = 16 << 20;
     let call = Call::SetAttr {
         ino: file.0,
@@ -217,75 +189,47 @@ fn a_hole_that_a_writer_has_mapped_is_reported_as_data() {
         size: Some(size),
         handle: Some(file.1),
     };
-    net.call(0, call).expect("it grows");
+    net.call(call).expect("it grows");
     let seek = |what| Call::Seek {
         ino: file.0,
         handle: file.1,
         offset: 0,
         what,
     };
-    let none = net.call(0, seek(SeekWhat::Data));
+    let none = net.call(seek(SeekWhat::Data));
     assert_eq!(none, Err(FsError::NoSuchAddress));
-    let fault = Call::Read {
-        ino: file.0,
-        handle: file.1,
-        offset: 8 << 20,
-        size: 4096,
-    };
-    net.call(0, fault).expect("zeros");
-    let found = net.call(0, seek(SeekWhat::Data));
+    let fault = calls::read(file, 8 << 20, 4096);
+    net.call(fault).expect("zeros");
+    let found = net.call(seek(SeekWhat::Data));
     assert_eq!(found, Ok(Reply::Offset(8 << 20)));
-    assert_eq!(net.call(0, seek(SeekWhat::Hole)), Ok(Reply::Offset(0)));
+    assert_eq!(net.call(seek(SeekWhat::Hole)), Ok(Reply::Offset(0)));
 }
 
 /// Otherwise, on a slow link, the page is invalidated dozens of times before the reader can copy it, and one read(2) by
 /// SQLite takes 3 s.
 #[test]
 fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
-    let mut net = Net::new(1, 20);
-    let (ino, handle) = create(&mut net, 0);
-    write(&mut net, 0, (ino, handle), 0, &[7; 8192]);
-    sync(&mut net, 0, ino);
-    let id = net.start(
-        0,
-        Call::Read {
-            ino,
-            handle,
-            offset: 0,
-            size: 4096,
-        },
-    );
-    let session = net.clients[0].session_id().expect("it is open");
-    let recall = Recall {
-        want: RecallKind::Release,
-        ..net.cluster.flush(session, ino, 0)
-    };
-    net.input(
-        0,
-        Input::Recall {
-            node: NodeId(1),
-            recall,
-        },
-    );
-    assert!(net.run_until(LEASE_TERM, |net| net.outcomes.contains_key(&(0, id))));
-    assert_eq!(net.invalidations, []);
+    let (mut net, (ino, handle)) = with_content(1, 20, &[7; 8192]);
+    let id = net.start(calls::read((ino, handle), 0, 4096));
+    forge_recall(&mut net, ino, RecallKind::Release, 0);
+    assert!(net.finishes_within(LEASE_TERM, id));
+    assert_eq!(net.trace.invalidations, 0);
     net.pass(core::time::Duration::from_millis(5));
-    assert_eq!(net.invalidations.len(), 1);
+    assert_eq!(net.trace.invalidations, 1);
 }
 
 #[test]
 fn pages_outlive_an_idle_lease_unless_the_content_changes() {
     for is_changed in [false, true] {
-        let mut net = Net::new(2, 1);
-        let (ino, handle) = create(&mut net, 0);
+        let (mut net, (ino, handle)) = with_file(2, 1);
         write(&mut net, 0, (ino, handle), 0, b"mine");
-        close(&mut net, 0, ino, handle);
+        close(&mut net, 0, (ino, handle));
         net.pass(LEASE_TERM * 30);
         assert_eq!(net.clients[0].cached_size(ino), None, "its state is gone");
         if is_changed {
             let theirs = open(&mut net, 1, ino, BOTH);
-            write(&mut net, 1, (ino, theirs), 0, b"your");
-            close(&mut net, 1, ino, theirs);
+            write(&mut net, 1, theirs, 0, b"your");
+            close(&mut net, 1, theirs);
             net.pass(LEASE_TERM * 30);
         }
         let again = open(&mut net, 0, ino, BOTH);

@@ -8,56 +8,56 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{SESSION_RENEWAL, SESSION_TERM, SLOTS_PER_SESSION};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, Handle, Reply};
+use polyfs_schema::vfs::{Call, Reply};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 use polyfs_schema::writer::WriterRefusal;
 
-use super::content::{create, end, start_sync, sync, write};
 use super::exclusive::refuse;
 use super::handover::upgrade;
-use super::harness::Net;
-use super::locks::{A, B, delegate, set, unlock};
-use super::lost_locks::{text, uses};
+use super::locks::{delegate, set, unlock};
+use super::lost_locks::uses;
+use super::script::{
+    A, B, create, end, expire_session, lose_lease, refuse_session, start_sync, sync, write,
+};
+use crate::calls::File;
+use crate::cluster::{Cluster, Config};
 
-fn set_exclusive(net: &mut Net, is_on: bool) {
+fn set_exclusive(net: &mut Cluster, is_on: bool) {
     net.clients[0].set_volume_settings(VolumeSettings::default().with(Setting::Exclusive, is_on));
 }
 
 /// The first mount is the writer. Its owner `A` has locked byte 0 of a synced file, and `B` byte 2.
-fn locked_file(seed: u64) -> (Net, (Ino, Handle)) {
-    let mut net = Net::new(2, seed);
+fn locked_file(seed: u64) -> (Cluster, File) {
+    let mut net = Cluster::new(Config {
+        level: Level(8),
+        ..Config::seeded(2, seed)
+    });
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"saved");
     sync(&mut net, 0, file.0);
-    net.clients[0].set_level(Level(8));
     set_exclusive(&mut net, true);
     net.pass(SESSION_RENEWAL * 2);
-    net.call(0, set(file.0, A, 0)).unwrap();
-    net.call(0, set(file.0, B, 2)).unwrap();
+    net.call(set(file.0, A, 0)).unwrap();
+    net.call(set(file.0, B, 2)).unwrap();
     (net, file)
 }
 
-/// Ends the writer's session. The writer has yet to notice.
-fn expire(net: &mut Net) {
-    net.cluster.drop_leases();
-    net.cluster
-        .end_session(net.clients[0].latest_session().unwrap());
-}
-
 /// The bytes that the region has locked for the writer's current session.
-fn locked_bytes(net: &Net, ino: Ino) -> Vec<u64> {
-    let held = net.cluster.locks[&ino].held.iter();
-    let own = held.filter(|it| Some(it.owner.0) == net.clients[0].latest_session());
+fn locked_bytes(net: &Cluster, ino: Ino) -> Vec<u64> {
+    let held = net.locks(ino).held;
+    let own = held
+        .iter()
+        .filter(|it| Some(it.owner.0) == net.clients[0].latest_session());
     let mut bytes = Vec::from_iter(own.map(|it| it.range.start));
     bytes.sort_unstable();
     bytes
 }
 
-fn assert_revoked(net: &mut Net, file: (Ino, Handle)) {
+fn assert_revoked(net: &mut Cluster, file: File) {
     for call in uses(file) {
-        assert_eq!(net.call(0, call.clone()), Err(FsError::Io), "{call:?}");
+        assert_eq!(net.call(call.clone()), Err(FsError::Io), "{call:?}");
     }
-    assert_eq!(text(net, file.0), b"saved");
+    assert_eq!(net.inline(file.0).unwrap(), b"saved"[..]);
 }
 
 #[test]
@@ -67,26 +67,26 @@ fn locks_handles_and_unsynced_data_outlive_repeated_expiry() {
         if seed % 2 == 1 {
             delegate(&mut net, 0, file.0);
         }
-        net.call(0, set(file.0, A, 4)).unwrap();
+        net.call(set(file.0, A, 4)).unwrap();
         write(&mut net, 0, file, 0, b"dirty");
-        expire(&mut net);
+        expire_session(&mut net);
         let [_, _, fsync, ..] = uses(file);
-        let fsync = net.start(0, fsync);
+        let fsync = net.start(fsync);
         // The next session ends at any point of the reclaim.
         net.pass(Duration::from_millis(seed));
-        expire(&mut net);
+        expire_session(&mut net);
         assert_eq!(end(&mut net, fsync), Ok(Reply::Done), "seed {seed}");
         net.pass(SESSION_TERM);
-        assert_eq!(text(&net, file.0), b"dirty", "seed {seed}");
+        assert_eq!(net.inline(file.0).unwrap(), b"dirty"[..], "seed {seed}");
         assert_eq!(locked_bytes(&net, file.0), [0, 2, 4], "seed {seed}");
         for client in [1, 0] {
             assert_eq!(
-                net.call(client, set(file.0, B, 0)),
+                net.call_on(client, set(file.0, B, 0)),
                 Err(FsError::WouldBlock)
             );
         }
         for call in uses(file) {
-            net.call(0, call).unwrap();
+            net.call(call).unwrap();
         }
     }
 }
@@ -94,13 +94,13 @@ fn locks_handles_and_unsynced_data_outlive_repeated_expiry() {
 #[test]
 fn lock_calls_in_flight_start_over_behind_the_reclaim() {
     let (mut net, (ino, _)) = locked_file(1);
-    net.nodes_unreachable = true;
-    let release = net.start(0, unlock(ino, B, 2));
-    let rivals = Vec::from_iter((0..SLOTS_PER_SESSION).map(|_| net.start(0, set(ino, B, 0))));
-    let acquire = net.start(0, set(ino, B, 4));
-    expire(&mut net);
+    net.faults.nodes_unreachable = true;
+    let release = net.start(unlock(ino, B, 2));
+    let rivals = Vec::from_iter((0..SLOTS_PER_SESSION).map(|_| net.start(set(ino, B, 0))));
+    let acquire = net.start(set(ino, B, 4));
+    expire_session(&mut net);
     net.pass(SESSION_TERM);
-    net.nodes_unreachable = false;
+    net.faults.nodes_unreachable = false;
     for id in rivals {
         assert_eq!(end(&mut net, id), Err(FsError::WouldBlock));
     }
@@ -113,15 +113,14 @@ fn lock_calls_in_flight_start_over_behind_the_reclaim() {
 #[test]
 fn a_reclaim_waits_for_the_region_to_end_the_previous_session() {
     let (mut net, (ino, _)) = locked_file(2);
-    let record = net.cluster.locks[&ino].clone();
-    expire(&mut net);
-    net.cluster.locks.insert(ino, record);
+    // Only the master has ended the session so far.
+    net.master.end_sessions_of(0);
     net.pass(SESSION_TERM / 2);
-    net.nodes_unreachable = true;
+    net.faults.nodes_unreachable = true;
     net.pass(SESSION_TERM * 5);
-    net.nodes_unreachable = false;
+    net.faults.nodes_unreachable = false;
     net.pass(SESSION_RENEWAL);
-    net.cluster.end_session(SessionId(1));
+    net.end_in_regions(SessionId(1));
     net.pass(SESSION_RENEWAL);
     assert_eq!(locked_bytes(&net, ino), [0, 2]);
 }
@@ -130,8 +129,8 @@ fn a_reclaim_waits_for_the_region_to_end_the_previous_session() {
 fn a_conflicting_lock_revokes_the_file_before_any_write() {
     let (mut net, file) = locked_file(3);
     write(&mut net, 0, file, 0, b"dirty");
-    expire(&mut net);
-    net.call(1, set(file.0, A, 2)).unwrap();
+    expire_session(&mut net);
+    net.call_on(1, set(file.0, A, 2)).unwrap();
     let fsync = start_sync(&mut net, file.0);
     net.pass(SESSION_TERM);
     assert_eq!(end(&mut net, fsync), Err(FsError::Io));
@@ -143,7 +142,7 @@ fn a_conflicting_lock_revokes_the_file_before_any_write() {
 fn a_volume_that_became_shared_loses_its_locks() {
     let (mut net, file) = locked_file(4);
     write(&mut net, 0, file, 0, b"dirty");
-    expire(&mut net);
+    expire_session(&mut net);
     set_exclusive(&mut net, false);
     net.pass(SESSION_TERM);
     assert_revoked(&mut net, file);
@@ -153,7 +152,7 @@ fn a_volume_that_became_shared_loses_its_locks() {
 fn a_fenced_mount_loses_its_locks() {
     let (mut net, file) = locked_file(5);
     write(&mut net, 0, file, 0, b"dirty");
-    net.end_session_undrained(0);
+    refuse_session(&mut net);
     let (_, outputs) = refuse(&mut net, WriterRefusal::Fenced);
     assert!(
         outputs
@@ -167,7 +166,7 @@ fn a_fenced_mount_loses_its_locks() {
 fn locks_survive_an_upgrade_at_any_point_of_the_reclaim() {
     for millis in 1_950..2_050 {
         let (mut net, (ino, _)) = locked_file(6);
-        expire(&mut net);
+        expire_session(&mut net);
         net.pass(Duration::from_millis(millis));
         upgrade(&mut net);
         set_exclusive(&mut net, true);
@@ -180,12 +179,8 @@ fn locks_survive_an_upgrade_at_any_point_of_the_reclaim() {
 fn stat_includes_unsynced_data_before_the_lease_is_regained() {
     let (mut net, file) = locked_file(7);
     write(&mut net, 0, file, 0, b"unsynced");
-    net.lose_leases(|cluster| {
-        let attr = &mut cluster.inodes.get_mut(&file.0).unwrap().attr;
-        attr.fence.0 += 1;
-        attr.change += 2;
-    });
-    let shown = net.call(0, Call::GetAttr { ino: file.0 });
+    lose_lease(&mut net, file.0);
+    let shown = net.call(Call::GetAttr { ino: file.0 });
     assert!(
         matches!(&shown, Ok(Reply::Attr(attr)) if attr.size == 8),
         "{shown:?}"

@@ -1,18 +1,17 @@
 //! A pending truncation is completed before the file grows, and no earlier: its chunk may be lost.
 
 use polyfs_schema::limits::CHUNK_BYTES;
-use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{AllocateMode, Call, Handle, Reply};
+use polyfs_schema::vfs::{AllocateMode, Call, Reply};
 
-use super::content::{create, read, set_size, start_sync, sync, write};
-use super::harness::Net;
+use super::script::{read, set_size, start_sync, sync, with_file, write};
+use crate::calls::File;
+use crate::cluster::Cluster;
 
 const SIZE: u64 = 9 * CHUNK_BYTES + 3;
 
 /// A file with data only in its last chunk, which was truncated to [`SIZE`].
-fn truncated() -> (Net, (Ino, Handle)) {
-    let mut net = Net::new(1, 1);
-    let file = create(&mut net, 0);
+fn truncated() -> (Cluster, File) {
+    let (mut net, file) = with_file(1, 1);
     write(&mut net, 0, file, SIZE - 3, b"abcdefgh");
     sync(&mut net, 0, file.0);
     set_size(&mut net, 0, file.0, SIZE);
@@ -30,7 +29,7 @@ fn only_a_write_that_grows_the_file_completes_it() {
     ] {
         write(&mut net, 0, file, offset, b"x");
         sync(&mut net, 0, file.0);
-        assert_eq!(net.cluster.inodes[&file.0].cut, cut, "offset {offset}");
+        assert_eq!(net.inode(file.0).cut, cut, "offset {offset}");
     }
     assert_eq!(read(&mut net, 0, file, SIZE - 3, 9), &b"abx\0\0x"[..]);
 }
@@ -51,8 +50,8 @@ fn only_an_allocation_that_grows_the_file_completes_it() {
             len,
             mode,
         };
-        assert_eq!(net.call(0, call), Ok(Reply::Done));
-        assert_eq!(net.cluster.inodes[&file.0].cut, cut, "{mode:?}");
+        assert_eq!(net.call(call), Ok(Reply::Done));
+        assert_eq!(net.inode(file.0).cut, cut, "{mode:?}");
     }
     assert_eq!(read(&mut net, 0, file, SIZE - 3, 9), &b"abc\0\0"[..]);
 }
