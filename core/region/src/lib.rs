@@ -77,6 +77,8 @@ pub mod txn;
 mod usage;
 mod volume;
 mod volume_boundary;
+#[cfg(test)]
+mod world;
 mod xattr;
 
 pub use polyfs_change_feed as change_feed;

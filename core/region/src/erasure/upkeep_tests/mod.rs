@@ -1,6 +1,6 @@
 //! Placement, sealing and repair, with the real state machine.
 
-mod world;
+mod upkeep;
 mod zones;
 
 use alloc::collections::BTreeSet;
@@ -17,9 +17,10 @@ use polyfs_schema::shard_health::{Holder, SealPlan};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 use polyfs_schema::time::Instant;
 
-use self::world::{CHUNKS, World, holder, name};
+use self::upkeep::{CHUNKS, Upkeep, holder};
 use super::roster::{AWAY_GRACE, GONE_GRACE, mix};
 use super::{Outcome, Pacer, Roster, Schedule, Task};
+use crate::world::name;
 
 /// The holders of 64 batches, as indexes into `holders`.
 fn placements(holders: &[Holder]) -> Vec<Vec<usize>> {
@@ -79,15 +80,15 @@ fn uneven_zones_narrow_blocks() {
 
 #[test]
 fn sealing_waits_for_the_only_node_of_a_zone() {
-    let mut world = World::new(8);
+    let mut upkeep = Upkeep::new(8);
     let zones = "a a a a a a b c".split(' ').map(holder);
-    world.plan.nodes = (1..).map(NodeId).zip(zones).collect();
-    world.plan.nodes.get_mut(&NodeId(8)).unwrap().state = Unreachable;
-    world.run(60);
-    assert_eq!(world.health(), []);
-    world.plan.nodes.insert(NodeId(8), holder("c"));
-    world.run(20);
-    assert_eq!(world.health(), [(4, 4); 3]);
+    upkeep.plan.nodes = (1..).map(NodeId).zip(zones).collect();
+    upkeep.plan.nodes.get_mut(&NodeId(8)).unwrap().state = Unreachable;
+    upkeep.run(60);
+    assert_eq!(upkeep.health(), []);
+    upkeep.plan.nodes.insert(NodeId(8), holder("c"));
+    upkeep.run(20);
+    assert_eq!(upkeep.health(), [(4, 4); 3]);
 }
 
 #[test]
@@ -106,30 +107,30 @@ fn emptier_and_steadier_nodes_share_the_shards() {
 
 #[test]
 fn the_width_follows_the_number_of_nodes() {
-    assert_eq!(World::sealed(3).health(), []);
+    assert_eq!(Upkeep::sealed(3).health(), []);
     for (nodes, width) in [(4, 4), (5, 5), (6, 6), (9, 6)] {
-        assert_eq!(World::sealed(nodes).health(), [(width, width); 3]);
+        assert_eq!(Upkeep::sealed(nodes).health(), [(width, width); 3]);
     }
-    let mut world = World::new(6);
-    world.set(1, Unreachable);
-    world.run(AWAY_GRACE.as_secs() - 5);
-    assert_eq!(world.health(), []);
-    world.run(10);
-    assert_eq!(world.health(), [(5, 5); 3]);
+    let mut upkeep = Upkeep::new(6);
+    upkeep.set(1, Unreachable);
+    upkeep.run(AWAY_GRACE.as_secs() - 5);
+    assert_eq!(upkeep.health(), []);
+    upkeep.run(10);
+    assert_eq!(upkeep.health(), [(5, 5); 3]);
 }
 
 #[test]
 fn only_cold_chunks_of_chosen_volumes_are_sealed() {
-    let mut world = World::new(4);
-    world.run(8);
-    world.write(0);
-    world.run(9);
-    assert_eq!(world.health().len(), 2, "a warm chunk was sealed");
-    world.plan.policies = [(VolumeId(9), Duration::ZERO)].into();
-    world.stored.pop_first();
-    world.run(60);
+    let mut upkeep = Upkeep::new(4);
+    upkeep.run(8);
+    upkeep.write(0);
+    upkeep.run(9);
+    assert_eq!(upkeep.health().len(), 2, "a warm chunk was sealed");
+    upkeep.plan.policies = [(VolumeId(9), Duration::ZERO)].into();
+    upkeep.stored.pop_first();
+    upkeep.run(60);
     assert_eq!(
-        world.health(),
+        upkeep.health(),
         [(4, 4); 2],
         "without the option, blocks stay and are repaired"
     );
@@ -137,32 +138,32 @@ fn only_cold_chunks_of_chosen_volumes_are_sealed() {
 
 #[test]
 fn a_new_leader_cancels_abandoned_attempts() {
-    let mut world = World::new(4);
-    world.puts_fail = true;
-    world.run(300);
+    let mut upkeep = Upkeep::new(4);
+    upkeep.puts_fail = true;
+    upkeep.run(300);
     assert!(
-        world.entries < 80,
+        upkeep.entries < 80,
         "{} entries without backoff",
-        world.entries
+        upkeep.entries
     );
-    world.plan.policies.clear();
-    world.schedule = Schedule::default();
-    world.run(2);
-    assert_eq!(world.health(), []);
+    upkeep.plan.policies.clear();
+    upkeep.schedule = Schedule::default();
+    upkeep.run(2);
+    assert_eq!(upkeep.health(), []);
 }
 
 #[test]
 fn missing_shards_are_reported_and_the_weakest_block_goes_first() {
-    let mut world = World::sealed(6);
-    world.puts_fail = true;
-    world
+    let mut upkeep = Upkeep::sealed(6);
+    upkeep.puts_fail = true;
+    upkeep
         .stored
         .retain(|id, _| u64::from(id.index) > id.chunk.number);
-    world.run(40);
-    let stripes = &world.report.as_ref().unwrap().stripes;
+    upkeep.run(40);
+    let stripes = &upkeep.report.as_ref().unwrap().stripes;
     let left = BTreeSet::from_iter(stripes.keys().map(|it| it.holders.len()));
     assert_eq!(left, [3, 4, 5].into(), "the report counts a missing shard");
-    let Some(Task::Replace(blocks)) = world.scan().pop() else {
+    let Some(Task::Replace(blocks)) = upkeep.scan().pop() else {
         panic!("no repair");
     };
     assert_eq!(
@@ -173,31 +174,31 @@ fn missing_shards_are_reported_and_the_weakest_block_goes_first() {
 
 #[test]
 fn repair_waits_for_a_replacement_before_it_narrows_blocks() {
-    let mut world = World::sealed(6);
-    world.set(1, Gone);
-    world.set(2, Gone);
-    world.run(60);
-    assert_eq!(world.health(), [(4, 6); 3]);
-    world.set(7, Up);
-    world.run(5);
-    assert_eq!(world.health(), [(5, 6); 3]);
-    world.run(GONE_GRACE.as_secs());
-    assert_eq!(world.health(), [(5, 5); 3]);
+    let mut upkeep = Upkeep::sealed(6);
+    upkeep.set(1, Gone);
+    upkeep.set(2, Gone);
+    upkeep.run(60);
+    assert_eq!(upkeep.health(), [(4, 6); 3]);
+    upkeep.set(7, Up);
+    upkeep.run(5);
+    assert_eq!(upkeep.health(), [(5, 6); 3]);
+    upkeep.run(GONE_GRACE.as_secs());
+    assert_eq!(upkeep.health(), [(5, 5); 3]);
 }
 
 #[test]
 fn a_drain_without_a_spare_node_rewrites_blocks() {
-    let mut world = World::sealed(6);
-    world.set(6, Draining);
-    world.set(1, Unreachable);
-    world.run(60);
-    assert_eq!(world.health(), [(4, 6); 3], "a restart narrows no block");
-    world.set(1, Up);
+    let mut upkeep = Upkeep::sealed(6);
+    upkeep.set(6, Draining);
+    upkeep.set(1, Unreachable);
+    upkeep.run(60);
+    assert_eq!(upkeep.health(), [(4, 6); 3], "a restart narrows no block");
+    upkeep.set(1, Up);
     for (node, expected) in [(6, vec![(5, 5); 3]), (5, vec![(4, 4); 3]), (4, vec![])] {
-        world.set(node, Draining);
-        world.run(3);
-        assert_eq!(world.health(), expected);
-        let report = world.report.as_ref().unwrap();
+        upkeep.set(node, Draining);
+        upkeep.run(3);
+        assert_eq!(upkeep.health(), expected);
+        let report = upkeep.report.as_ref().unwrap();
         assert!(
             report.avoided.contains(&NodeId(node)) && !report.shards.contains_key(&NodeId(node))
         );
@@ -206,54 +207,54 @@ fn a_drain_without_a_spare_node_rewrites_blocks() {
 
 #[test]
 fn blocks_of_snapshots_are_drained_too() {
-    let mut world = World::sealed(4);
+    let mut upkeep = Upkeep::sealed(4);
     let era = VolumeEra {
         volume: VolumeId::DEFAULT,
         era: Era::default(),
     }
     .next();
-    world.apply(
+    upkeep.apply(
         DataOp::delete((0..CHUNKS).map(name).collect(), &[era]),
         Bytes::new(),
     );
-    world.set(1, Draining);
-    world.set(5, Up);
-    world.run(5);
-    assert_eq!(world.health(), [(4, 4); 3]);
-    world.set(2, Draining);
-    world.run(5);
-    assert_eq!((world.health(), world.scan()), (vec![], vec![]));
+    upkeep.set(1, Draining);
+    upkeep.set(5, Up);
+    upkeep.run(5);
+    assert_eq!(upkeep.health(), [(4, 4); 3]);
+    upkeep.set(2, Draining);
+    upkeep.run(5);
+    assert_eq!((upkeep.health(), upkeep.scan()), (vec![], vec![]));
 }
 
 #[test]
 fn redundancy_returns_after_random_faults_and_the_log_then_rests() {
     for seed in polyfs_seeds::wanted(0..40) {
-        let mut world = World::sealed(4 + seed % 5);
+        let mut upkeep = Upkeep::sealed(4 + seed % 5);
         for round in 0..4 {
-            let (before, mut losses) = (world.plan.nodes.len() as u64, 0);
+            let (before, mut losses) = (upkeep.plan.nodes.len() as u64, 0);
             for step in 0..12 {
                 let random = |bound: u64| mix(mix(seed, round * 12 + step), bound) % bound;
                 let node = 1 + random(1009) % before;
-                let stays = !matches!(world.plan.nodes[&NodeId(node)].state, Gone | Draining);
+                let stays = !matches!(upkeep.plan.nodes[&NodeId(node)].state, Gone | Draining);
                 match random(9) {
-                    0 => world.write(random(CHUNKS)),
-                    1 => world.schedule = Schedule::default(),
-                    2 => world.puts_fail ^= true,
-                    3 if stays => world.set(node, Unreachable),
-                    4 if stays => world.set(node, Full),
-                    5 if stays => world.set(node, Draining),
+                    0 => upkeep.write(random(CHUNKS)),
+                    1 => upkeep.schedule = Schedule::default(),
+                    2 => upkeep.puts_fail ^= true,
+                    3 if stays => upkeep.set(node, Unreachable),
+                    4 if stays => upkeep.set(node, Full),
+                    5 if stays => upkeep.set(node, Draining),
                     kind @ (6 | 7) if losses < 2 => {
                         losses += 1;
-                        world.stored.retain(|_, it| it.0 != node);
+                        upkeep.stored.retain(|_, it| it.0 != node);
                         if kind == 7 {
-                            world.set(node, Gone);
+                            upkeep.set(node, Gone);
                         }
                     }
-                    _ => world.run(random(20)),
+                    _ => upkeep.run(random(20)),
                 }
             }
-            world.puts_fail = false;
-            for it in world
+            upkeep.puts_fail = false;
+            for it in upkeep
                 .plan
                 .nodes
                 .values_mut()
@@ -261,7 +262,7 @@ fn redundancy_returns_after_random_faults_and_the_log_then_rests() {
             {
                 it.state = Up;
             }
-            while world
+            while upkeep
                 .plan
                 .nodes
                 .values()
@@ -269,18 +270,18 @@ fn redundancy_returns_after_random_faults_and_the_log_then_rests() {
                 .count()
                 < 6
             {
-                world.set(world.plan.nodes.len() as u64 + 1, Up);
+                upkeep.set(upkeep.plan.nodes.len() as u64 + 1, Up);
             }
-            world.run(60);
-            let (health, entries) = (world.health(), world.entries);
+            upkeep.run(60);
+            let (health, entries) = (upkeep.health(), upkeep.entries);
             let complete = health.iter().filter(|(good, width)| good == width).count();
             assert_eq!(
                 complete, 3,
                 "seed {seed}: redundancy did not return: {health:?}"
             );
-            world.run(60);
+            upkeep.run(60);
             assert_eq!(
-                world.entries, entries,
+                upkeep.entries, entries,
                 "seed {seed}: an idle region logged entries"
             );
         }
@@ -301,12 +302,12 @@ fn batches_follow_the_speed_of_the_link() {
 
 #[test]
 fn chunks_marked_by_a_wrong_clock_are_sealed() {
-    let mut world = World::new(4);
-    let real = world.now.wall;
-    world.now.wall = real + Duration::from_secs(365 * 86_400);
-    world.run(5);
-    assert_eq!(world.health(), []);
-    world.now.wall = real;
-    world.run(30);
-    assert_eq!(world.health().len(), 3, "sealing waits for a year");
+    let mut upkeep = Upkeep::new(4);
+    let real = upkeep.now.wall;
+    upkeep.now.wall = real + Duration::from_secs(365 * 86_400);
+    upkeep.run(5);
+    assert_eq!(upkeep.health(), []);
+    upkeep.now.wall = real;
+    upkeep.run(30);
+    assert_eq!(upkeep.health().len(), 3, "sealing waits for a year");
 }

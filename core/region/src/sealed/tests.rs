@@ -1,7 +1,5 @@
 //! Sealed blocks against a byte model, and their edge cases.
 
-mod world;
-
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,15 +9,25 @@ use polyfs_schema::erasure::ErasureOp;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, NodeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
-    Answer, ChunkRead, ChunkState, DataOp, DataQuery, DataReply, Refusal,
+    Answer, ChunkName, ChunkRead, ChunkState, DataOp, DataQuery, DataReply, Refusal,
 };
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
-use self::world::{DONE, Entry, PAGE, SPAN, World, name};
 use crate::query::{self, DataFound};
 use crate::sealed;
+use crate::world::{DONE, Entry, PAGE, SPAN, World};
+
+/// The first chunk of a file.
+fn name(file: u32) -> ChunkName {
+    ChunkName {
+        ino: Ino(file.into()),
+        version: 1,
+        number: 0,
+    }
+}
 
 fn run(seed: u64) -> World {
     let (mut rng, mut world) = (SplitMix64::seed_from_u64(seed), World::new(Level::ERASURE));
@@ -44,7 +52,7 @@ fn run(seed: u64) -> World {
             }
             8..11 => world.snapshot(),
             11 => world.snapshots.retain(|_, _| below(2) > 0),
-            12..14 => assert_eq!(world.sweep(), world.regions.len()),
+            12..14 => assert_eq!(world.deliver_list_and_sweep(), world.regions.len()),
             14 => world.split(chunk),
             15..21 => sent.extend(world.begin_seal(chunk).into_iter().flatten()),
             21..24 => sent.extend(
@@ -84,7 +92,7 @@ fn sealing_changes_no_read_and_leaks_no_shard() {
         std::eprintln!("POLYFS_SEED={seed}");
         let mut world = run(seed);
         world.snapshots.clear();
-        world.sweep();
+        world.deliver_list_and_sweep();
         assert!(world.shards.is_empty(), "a shard leaked");
         for state in &world.regions {
             assert_eq!(sealed::blocks(state, None, 1), Ok(vec![]));
@@ -276,9 +284,9 @@ fn deleted_blocks_outlive_their_tombstones_and_are_swept_in_batches() {
         world.apply(chunk, late, &"late".into(), None),
         Answer::Refused(Refusal::Fenced)
     );
-    assert_eq!(world.sweep(), 2);
+    assert_eq!(world.deliver_list_and_sweep(), 2);
     world.check((0, SPAN));
     assert_eq!(world.shards.len(), 4 * count as usize);
     world.snapshots.clear();
-    assert_eq!((world.sweep(), world.shards.len()), (2, 0));
+    assert_eq!((world.deliver_list_and_sweep(), world.shards.len()), (2, 0));
 }

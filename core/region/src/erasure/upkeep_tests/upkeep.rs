@@ -1,4 +1,4 @@
-//! One data region, its leader's schedule, and holders that store only the IDs of shards.
+//! The schedule of a data region's leader, and holders that store only the IDs of shards.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -8,31 +8,19 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
-use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
-use polyfs_schema::erasure::{
-    AttemptId, Block, ContentHash, ErasureOp, ErasureReply, Layout, Shard, ShardId,
-};
-use polyfs_schema::ids::{Epoch, Fence, GroupId, NodeId, Renewal, SessionId, VolumeId};
+use polyfs_schema::erasure::{AttemptId, Block, ErasureOp, ErasureReply, Layout, ShardId};
+use polyfs_schema::ids::{Fence, GroupId, NodeId, VolumeId};
 use polyfs_schema::level::Level;
-use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::request::{Answer, ChunkName, ChunkState, DataOp, DataReply, Space};
+use polyfs_schema::request::{Answer, ChunkName, ChunkState, DataOp, DataReply};
 use polyfs_schema::shard_health::{Holder, HolderState, RegionShards, SealPlan};
 use polyfs_schema::time::Now;
 
 use crate::erasure::{Outcome, Placement, Priority, Roster, Schedule, Surveyor, Task, shards_on};
-use crate::mem::MemKv;
-use crate::{self as region, sealed};
+use crate::sealed;
+use crate::world::{World, layout, name};
 
-const LENGTH: u32 = 256 << 10;
+const LENGTH: usize = 256 << 10;
 pub(super) const CHUNKS: u64 = 3;
-
-pub(super) fn name(number: u64) -> ChunkName {
-    ChunkName {
-        ino: Ino(1),
-        version: 1,
-        number,
-    }
-}
 
 pub(super) fn holder(zone: &str) -> Holder {
     Holder {
@@ -44,8 +32,8 @@ pub(super) fn holder(zone: &str) -> Holder {
 }
 
 #[derive(Default)]
-pub(super) struct World {
-    pub(super) state: MemKv,
+pub(super) struct Upkeep {
+    world: World,
     pub(super) plan: SealPlan,
     pub(super) schedule: Schedule,
     pub(super) stored: BTreeMap<ShardId, NodeId>,
@@ -58,32 +46,27 @@ pub(super) struct World {
     content: Bytes,
 }
 
-impl World {
+impl Upkeep {
     /// Chunks that become cold in 10 s.
     pub(super) fn new(nodes: u64) -> Self {
-        let mut world = Self {
-            content: vec![7; LENGTH as usize].into(),
+        let mut upkeep = Self {
+            world: World::new(Level::ERASURE),
+            content: vec![7; LENGTH].into(),
             ..Self::default()
         };
-        let descriptor = Descriptor {
-            space: Space::Data,
-            places: Places::ALL,
-            epoch: Epoch(1),
-        };
-        region::bootstrap(&mut world.state, &descriptor, None).unwrap();
-        world
+        upkeep
             .plan
             .policies
             .insert(VolumeId::DEFAULT, Duration::from_secs(10));
-        (1..=nodes).for_each(|it| world.set(it, HolderState::Up));
-        (0..CHUNKS).for_each(|it| world.write(it));
-        world
+        (1..=nodes).for_each(|it| upkeep.set(it, HolderState::Up));
+        (0..CHUNKS).for_each(|it| upkeep.write(it));
+        upkeep
     }
 
     pub(super) fn sealed(nodes: u64) -> Self {
-        let mut world = Self::new(nodes);
-        world.run(20);
-        world
+        let mut upkeep = Self::new(nodes);
+        upkeep.run(20);
+        upkeep
     }
 
     pub(super) fn set(&mut self, node: u64, state: HolderState) {
@@ -92,19 +75,11 @@ impl World {
     }
 
     pub(super) fn apply(&mut self, op: DataOp, payload: Bytes) -> DataReply {
-        let command = Command {
-            epoch: Epoch(1),
-            session: SessionId::CLUSTER,
-            renewal: Renewal(0),
-            slot: None,
-            time: self.now.wall,
-            unseen: Vec::new(),
-            body: CommandBody::Data(op),
-        };
         self.entries += 1;
-        let applied = region::apply_at(&mut self.state, Level::ERASURE, &command, &payload);
-        let Ok(Applied::Answer(Answer::Data(Ok(reply)))) = applied else {
-            panic!("{command:?} returned {applied:?}");
+        self.world.time = self.now.wall;
+        let answer = self.world.apply(name(0), op, &payload, None);
+        let Answer::Data(Ok(reply)) = answer else {
+            panic!("unexpected {answer:?}");
         };
         reply
     }
@@ -125,7 +100,7 @@ impl World {
     }
 
     fn blocks(&self) -> Vec<(ChunkName, Block)> {
-        sealed::blocks(&self.state, None, usize::MAX).unwrap()
+        sealed::blocks(&self.world.regions[0], None, usize::MAX).unwrap()
     }
 
     /// For each block: its stored shards on nodes that are up, and its width.
@@ -184,22 +159,7 @@ impl World {
             chunks,
             nodes: nodes.clone(),
         })?;
-        let hash = ContentHash::of(&self.content);
-        let shards = nodes
-            .into_iter()
-            .map(|node| Shard {
-                node,
-                attempt,
-                hash,
-            })
-            .collect();
-        let layout = Layout {
-            attempt,
-            hash,
-            length: LENGTH,
-            data_shards,
-            shards,
-        };
+        let layout = layout(attempt, &self.content, data_shards, &nodes);
         assert_eq!(layout.parity_shards(), 2);
         let blocks = chunks.into_iter().map(|it| (it, layout.clone())).collect();
         self.commit(ErasureOp::Seal { blocks });
@@ -259,7 +219,7 @@ impl World {
             batch: 2,
             seed: self.entries,
         };
-        let survey = surveyor.survey(&self.state).unwrap();
+        let survey = surveyor.survey(&self.world.regions[0]).unwrap();
         self.schedule
             .scanned(self.now.mono, &self.roster, self.entries, &survey);
         self.report = Some(survey.report);
@@ -268,7 +228,9 @@ impl World {
 
     fn take_turn(&mut self) {
         let now = self.now.mono;
-        for (node, ids) in shards_on(&self.state, &self.schedule.take_probes(now)).unwrap() {
+        for (node, ids) in
+            shards_on(&self.world.regions[0], &self.schedule.take_probes(now)).unwrap()
+        {
             let states = ids
                 .into_iter()
                 .map(|id| match self.stored.contains_key(&id) {
