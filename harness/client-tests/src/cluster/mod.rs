@@ -17,7 +17,7 @@ use polyfs_client::Client;
 use polyfs_client::port::{CallId, Input};
 use polyfs_region::leader::port as leader;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
+use polyfs_schema::ids::{Fence, GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
 use polyfs_schema::request::{Answer, RecallKind, RequestBody};
@@ -113,6 +113,8 @@ pub(crate) struct Faults {
     pub dead: Option<NodeId>,
     /// The response to every data operation of a mount, which is not applied.
     pub data_response: Option<Answer>,
+    /// Every grant has this fence instead of its own.
+    pub forged_fence: Option<Fence>,
     /// The requests of mount 0 that match are lost.
     pub drops: Option<fn(&RequestBody) -> bool>,
     /// Recalls of this kind are lost.

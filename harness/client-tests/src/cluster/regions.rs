@@ -18,8 +18,8 @@ use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
 use polyfs_schema::place::{Bucket, Ino, PLACES, Place, Places};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
-    Answer, Aside, DataOp, DataQuery, Header, MetaQuery, Refusal, Renewed, Request, RequestBody,
-    Space,
+    Answer, Aside, DataOp, DataQuery, Grant, Header, MetaQuery, MetaReply, Refusal, Renewed,
+    Request, RequestBody, Space,
 };
 use polyfs_schema::security::Rights;
 use polyfs_schema::split::{Birth, Seat, Split};
@@ -95,6 +95,21 @@ const fn root(ino: Ino, volume: VolumeId, time: Timestamp) -> Root {
         gid: 0,
         volume,
         time,
+    }
+}
+
+/// The content leases that a response grants.
+fn grants(answer: &mut Answer) -> &mut [Grant] {
+    match answer {
+        Answer::Viewed(answer, _) => grants(answer),
+        Answer::Meta(Ok(reply)) => match reply {
+            MetaReply::Inode { grant, .. } | MetaReply::Made { grant, .. } => grant.as_mut_slice(),
+            MetaReply::Batch(batch) => batch.grant.as_mut_slice(),
+            MetaReply::Granted(grant) => std::slice::from_mut(grant),
+            MetaReply::Grants(grants) => grants,
+            _ => &mut [],
+        },
+        _ => &mut [],
     }
 }
 
@@ -542,11 +557,14 @@ impl Cluster {
         }
     }
 
-    pub(super) fn respond(&mut self, asker: Asker, answer: Answer, payload: Bytes) {
+    pub(super) fn respond(&mut self, asker: Asker, mut answer: Answer, payload: Bytes) {
         let packet = match self.requesters[asker.0 as usize] {
             Requester::Mount(mount, message) => {
                 self.trace.payload_bytes += payload.len();
-                self.trace.note_response(mount, &answer);
+                for grant in grants(&mut answer) {
+                    grant.attr.fence = self.faults.forged_fence.unwrap_or(grant.attr.fence);
+                    self.trace.note_grant(mount, grant);
+                }
                 let due = self.network.bottleneck.carry(self.now.mono, payload.len());
                 if self.is_partitioned(mount) || self.network.loses() {
                     return;

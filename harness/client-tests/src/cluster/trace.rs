@@ -6,9 +6,7 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{
-    Answer, LeaseDone, LeaseKind, LeaseSerial, MetaReply, RecallKind, RequestBody,
-};
+use polyfs_schema::request::{Grant, LeaseDone, LeaseKind, LeaseSerial, RecallKind, RequestBody};
 use polyfs_schema::time::Instant;
 
 /// A request of a mount.
@@ -102,21 +100,8 @@ impl Trace {
         self.sent.push(sent);
     }
 
-    pub(super) fn note_response(&mut self, mount: usize, answer: &Answer) {
-        let grants = match answer {
-            Answer::Viewed(answer, _) => return self.note_response(mount, answer),
-            Answer::Meta(Ok(reply)) => match reply {
-                MetaReply::Inode { grant, .. } | MetaReply::Made { grant, .. } => grant.as_slice(),
-                MetaReply::Granted(grant) => std::slice::from_ref(grant),
-                MetaReply::Batch(batch) => batch.grant.as_slice(),
-                MetaReply::Grants(grants) => grants,
-                _ => &[],
-            },
-            _ => &[],
-        };
-        for it in grants {
-            let key = (mount, it.attr.ino);
-            self.leases.insert(key, (it.kind, it.serial));
-        }
+    pub(super) fn note_grant(&mut self, mount: usize, grant: &Grant) {
+        let key = (mount, grant.attr.ino);
+        self.leases.insert(key, (grant.kind, grant.serial));
     }
 }

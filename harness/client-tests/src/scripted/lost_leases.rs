@@ -11,8 +11,8 @@ use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{AllocateMode, Call, LockOwner, OpenFlags, Reply};
 
 use super::script::{
-    BOTH, DATA_LOST, SECOND, end, expire_session, open, read, rewrite, start_sync, sync, take_over,
-    with_content, with_file, write,
+    BOTH, DATA_LOST, SECOND, as_rival, end, expire_session, open, read, rewrite, start_sync, sync,
+    take_over, with_content, with_file, write,
 };
 use crate::calls;
 use crate::cluster::{Cluster, ROOT};
@@ -74,6 +74,7 @@ fn dirty_data_reacquires_the_exclusive_lease() {
     net.pass(LEASE_TERM - LEASE_RENEWAL - Duration::from_millis(100));
     write(&mut net, 0, file, 0, b"new");
     net.pass(Duration::from_millis(800));
+    as_rival(&mut net, file.0, |_, _, _| {});
     net.faults.partitioned = false;
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"new");
     let ours = net.trace.lease(0, file.0);

@@ -7,6 +7,7 @@ use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::Ino;
+use polyfs_schema::request::{LeaseDone, RequestBody};
 use polyfs_schema::vfs::{Call, LockKind, RenameMode, Reply};
 use polyfs_schema::volume::{MountTimeout, VolumeSettings};
 
@@ -98,14 +99,23 @@ fn dirty_data_outlives_its_session() {
     }
 }
 
-/// A delayed write of the old session must not overwrite what the new one saves.
+/// A delayed write of the old session must not overwrite what the new one saves, even if the leader has kept the fence.
 #[test]
 fn the_next_session_writes_under_a_new_fence() {
     let (mut net, file) = with_file(1, 3);
     write(&mut net, 0, file, 0, &[1; 9000]);
     let fence = net.inode(file.0).fence;
     expire_session(&mut net);
-    sync(&mut net, 0, file.0);
+    net.faults.forged_fence = Some(fence);
+    let fsync = start_sync(&mut net, file.0);
+    let is_abandon =
+        |it: &RequestBody| matches!(it, RequestBody::LeaseDone(LeaseDone::Abandoned(..)));
+    assert!(
+        net.run_until(SECOND, |net| net.trace.requests().any(is_abandon)),
+        "the old fence was accepted"
+    );
+    net.faults.forged_fence = None;
+    assert_eq!(end(&mut net, fsync), Ok(Reply::Done));
     assert!(net.inode(file.0).fence > fence);
 }
 
