@@ -419,7 +419,8 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
             layer.lost.insert(ino);
         }
     }
-    if !inos.is_empty() {
+    let has_lost = !inos.is_empty();
+    if has_lost {
         layer.losses += 1;
         cx.env
             .causes
@@ -435,7 +436,9 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
         }
         deferred_files::report_loss(cx, ino, error, cause);
     }
-    gate::fail_all(layer, cx, error, IoCause::WritesLost(cause));
+    if has_lost || cause != LossCause::SessionExpired {
+        gate::fail_all(layer, cx, error, IoCause::WritesLost(cause));
+    }
 }
 
 /// The leases have ended with the session. The caller must give up this layer's requests.

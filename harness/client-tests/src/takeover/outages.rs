@@ -1,13 +1,15 @@
-//! A check that an unavailable region prolongs holds back only changes.
+//! The check holds back only changes, and those continue after it.
 
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Levels;
 use polyfs_schema::place::Place;
 use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{Call, OpenFlags};
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
-use super::{ABSENCES, Bed};
-use crate::calls::{self, attr, data, opened, unlink};
-use crate::cluster::{META, Packet, ROOT};
+use super::{ABSENCES, Absence, Bed};
+use crate::calls::{self, attr, create, data, opened, unlink};
+use crate::cluster::{Config, META, Packet, ROOT};
 
 #[test]
 fn other_regions_can_be_read_meanwhile() {
@@ -45,5 +47,32 @@ fn other_regions_can_be_read_meanwhile() {
         bed.cluster.release_held();
         assert_eq!(bed.cluster.finish(change), Err(FsError::Io), "{absence:?}");
         assert_eq!(bed.fenced(), [server.id], "{absence:?}");
+    }
+}
+
+#[test]
+fn a_change_that_was_never_sent_outlives_the_session() {
+    for is_deferred in [false, true] {
+        let mut bed = Bed::with(Config {
+            settings: VolumeSettings::default().with(Setting::DeferredMetadata, is_deferred),
+            ..Config::two_mounts(Levels::BUILD.newest)
+        });
+        let (dir, server) = (bed.mkdir("work"), bed.spawn(&[]));
+        bed.save(&server, dir, "before", "saved");
+        bed.leave(Absence::Retained);
+        // The check cannot end, so the changes wait for it until the session has ended.
+        (bed.cluster.network).hold(|it| matches!(it, Packet::ToLeader(..)));
+        bed.come_back(Absence::Retained);
+        let changes = [create(dir, "after"), unlink(dir, "before")]
+            .map(|call| bed.cluster.with_program(&server).start(call));
+        bed.cluster.pass_millis(1000);
+        bed.leave(Absence::Expired);
+        bed.come_back(Absence::Expired);
+        bed.cluster.release_held();
+        for change in changes {
+            let outcome = bed.cluster.finish(change);
+            assert!(outcome.is_ok(), "{outcome:?}, deferred: {is_deferred}");
+        }
+        assert_eq!(bed.fenced(), []);
     }
 }

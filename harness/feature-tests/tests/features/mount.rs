@@ -408,6 +408,15 @@ impl Mount {
         self.call(call).await.map(drop)
     }
 
+    pub(super) async fn sync_root(&self) -> Result<(), FsError> {
+        let call = Call::Sync {
+            ino: self.root,
+            handle: None,
+            data_only: false,
+        };
+        self.call(call).await.map(drop)
+    }
+
     pub(super) async fn close(&self, OpenFile { ino, handle }: OpenFile) -> Result<(), FsError> {
         let owner = LockOwner(1);
         let flushed = self.call(Call::Flush { ino, handle, owner }).await;

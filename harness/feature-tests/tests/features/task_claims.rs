@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::future::join;
 use polyfs_client::programs::{Program, ProgramId};
 use polyfs_driver::ClientHandle;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::security::Principal;
 use polyfs_schema::task::{MountId, Service, Slot, Task, TaskReply, TaskRequest};
@@ -176,6 +177,14 @@ async fn run(workload: &mut Workload, volume: VolumeId, plan: Plan) {
             let plain = std::mem::replace(&mut old.client, own);
             let newcomer = replace(workload, (volume, file), &old, &service, plan).await;
             old.client = plain;
+            if workload.volumes[&volume].is_deferred {
+                // The mount's next fsync reports the replaced task's deferred changes as lost, unless that task has seen it.
+                let reported = old.sync_root().await;
+                assert!(
+                    matches!(reported, Ok(()) | Err(FsError::Io)),
+                    "{reported:?}"
+                );
+            }
             newcomer
         }
         false => arrive(workload, volume, &old, &service, plan).await,
