@@ -2,25 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom, Write as _};
+use std::io::{self, IoSlice, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::Result;
 use memmap2::MmapMut;
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
 use nix::sys::stat::Mode;
 use rustix::fs::{MemfdFlags, copy_file_range, memfd_create, sendfile};
+use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::async_io::{Direction, Queues};
 use super::board::{Writes, open_or_create};
 use super::mapping::Mapping;
-use super::mix::{Kind, MIB, PAGE};
+use super::mix::{Kind, MIB, Mix, PAGE};
 use super::trace::Trace;
 
 /// Longer than any access. Also the size of a source file from which PolyFS copies between nodes.
@@ -28,6 +29,7 @@ const BUFFER_BYTES: usize = 4 * MIB;
 
 pub(super) struct Access<'a> {
     path: &'a Path,
+    mix: &'a Mix,
     trace: &'a Trace,
     descriptors: BTreeMap<OFlag, Rc<File>>,
     mappings: BTreeMap<OFlag, Rc<Mapping>>,
@@ -54,6 +56,7 @@ fn describe(flags: OFlag) -> String {
 impl<'a> Access<'a> {
     pub(super) fn new(
         path: &'a Path,
+        mix: &'a Mix,
         trace: &'a Trace,
         faults_may_fail: bool,
         writes: &'a Writes,
@@ -61,6 +64,7 @@ impl<'a> Access<'a> {
     ) -> Result<Self> {
         Ok(Self {
             path,
+            mix,
             trace,
             descriptors: BTreeMap::new(),
             mappings: BTreeMap::new(),
@@ -74,18 +78,29 @@ impl<'a> Access<'a> {
         })
     }
 
-    /// Prepares for copy_file_range.
+    fn sibling_path(&self) -> PathBuf {
+        self.path.with_extension(std::process::id().to_string())
+    }
+
+    /// Prepares for copy_file_range and [`Kind::ReadIntoMap`].
     pub(super) fn create_sibling(&mut self) -> Result<()> {
-        let sibling = open_or_create(&self.path.with_extension(std::process::id().to_string()))?;
+        let sibling = open_or_create(&self.sibling_path())?;
         Ok(self.sibling.insert(sibling).set_len(BUFFER_BYTES as u64)?)
     }
 
     /// The descriptor with these flags. It stays open until [`Self::close`], because any close releases POSIX locks.
     pub(super) fn descriptor(&mut self, flags: OFlag) -> Result<Rc<File>> {
         if !self.is_open(flags) {
+            let mut at_open = flags;
+            if self.mix.has(Kind::AppendFcntl) {
+                at_open.remove(OFlag::O_APPEND);
+            }
             self.trace
                 .call(format_args!("open {}", describe(flags)), || {
-                    let file = nix::fcntl::open(self.path, flags, Mode::empty())?;
+                    let file = nix::fcntl::open(self.path, at_open, Mode::empty())?;
+                    if at_open != flags {
+                        fcntl(&file, FcntlArg::F_SETFL(flags))?;
+                    }
                     self.descriptors.insert(flags, Rc::new(file.into()));
                     nix::Result::Ok(())
                 })?;
@@ -206,6 +221,10 @@ impl<'a> Access<'a> {
         );
         if kind == Kind::MapStore {
             let mapping = self.mapping(flags)?;
+            let is_aligned = offset.is_multiple_of(PAGE) && data.len().is_multiple_of(PAGE);
+            if is_aligned && self.mix.has(Kind::ReadIntoMap) {
+                return self.read_into_mapping(&mapping, offset, data);
+            }
             let bounce = self.faults_may_fail.then_some(&self.memory);
             return self
                 .trace
@@ -213,14 +232,18 @@ impl<'a> Access<'a> {
         }
         let file = self.descriptor(flags)?;
         // An append must find the end by itself.
-        let offset = if flags.contains(OFlag::O_APPEND) {
+        let offset = if flags.contains(OFlag::O_APPEND) || kind == Kind::RwfAppend {
             0
         } else {
             offset as u64
         };
         // The mount cannot restore the bytes of these calls if a write-back has zeroed them (docs/reference/semantics.md).
         let mut repeats = match kind {
-            Kind::SendfileWrite | Kind::SpliceWrite | Kind::AioWrite | Kind::UringWrite => 0..8,
+            Kind::SendfileWrite
+            | Kind::SpliceWrite
+            | Kind::AioWrite
+            | Kind::UringWrite
+            | Kind::RwfAppend => 0..8,
             _ => 0..0,
         };
         let (writes, index) = (self.writes, self.index);
@@ -237,6 +260,18 @@ impl<'a> Access<'a> {
         })
     }
 
+    /// The pages are clean until the read has completed, so the kernel would drop them without a write-back.
+    fn read_into_mapping(&self, mapping: &Mapping, offset: usize, data: &[u8]) -> Result<usize> {
+        let sibling = self.sibling.as_ref().expect("this mix creates it");
+        sibling.write_all_at(data, 0)?;
+        let source = nix::fcntl::open(&self.sibling_path(), OFlag::O_DIRECT, Mode::empty())?.into();
+        let range = offset..offset + data.len();
+        self.trace
+            .call(format_args!("{} {range:?}", Kind::ReadIntoMap), || {
+                mapping.read_from(&source, offset, data.len())
+            })
+    }
+
     fn write_to(
         &mut self,
         kind: Kind,
@@ -249,6 +284,10 @@ impl<'a> Access<'a> {
         match kind {
             Kind::Write => file.write_at(buffer, offset),
             Kind::SeekWrite => file.write(buffer),
+            Kind::RwfAppend => {
+                let buffers = [IoSlice::new(buffer)];
+                Ok(pwritev2(file, &buffers, offset, ReadWriteFlags::APPEND)?)
+            }
             Kind::AioWrite => self.queues.aio(Direction::Write, file, buffer, offset),
             Kind::UringWrite => self.queues.uring(Direction::Write, file, buffer, offset),
             Kind::SendfileWrite => {

@@ -9,7 +9,7 @@ use rustix::fs::FallocateFlags;
 
 use super::board::Board;
 use super::content::{HEADER_BYTES, Record};
-use super::mix::{APPENDS, Kind, MIB, PAGE, READS};
+use super::mix::{Kind, MIB, PAGE, READS};
 use super::rules;
 use super::worker::{FILE_BYTES_MAX, Phase, Worker};
 
@@ -41,7 +41,7 @@ impl Phase for Records {
             sequence: board.records[writer].get(),
             length,
         };
-        let kind = worker.draw_kind(APPENDS);
+        let kind = worker.draw_append_kind();
         let flags = worker.draw_write_flags(kind, true, mix.has(Kind::Aligned));
         let likely_offset = board.size.started.add(length) - length;
         if worker.write(kind, flags, likely_offset, &record.encode())? {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -106,9 +107,24 @@ pub(super) struct Board {
     /// Phases locked and turns: an index of `changes`, whose first entry stands for the empty file.
     pub(super) latest: Progress,
     pub(super) changes: [Change; CHANGES_MAX],
+    /// The reads of a log that returned zeros while it was being changed.
+    pub(super) zero_reads: Counter,
 }
 
 impl Board {
+    /// Announces a change in the phases locked and turns, and returns its number.
+    pub(super) fn begin_change(&self, range: &Range<usize>, new_size: usize) -> usize {
+        let change = &self.changes[self.latest.started.get() + 1];
+        change.start.set(range.start);
+        change.end.set(range.end);
+        change.size.set(new_size);
+        self.latest.started.add(1)
+    }
+
+    pub(super) fn acknowledge_changes(&self) {
+        self.latest.acknowledged.set(self.latest.started.get());
+    }
+
     pub(super) fn stop(&self) {
         self.stop.set(1);
     }

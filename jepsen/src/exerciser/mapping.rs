@@ -65,15 +65,26 @@ impl Mapping {
         data: &[u8],
         bounce: Option<&File>,
     ) -> io::Result<usize> {
-        let address = self.address(offset, data.len());
         let Some(bounce) = bounce else {
+            let address = self.address(offset, data.len());
             // SAFETY: the range is mapped, and separate from the data.
             unsafe { address.copy_from_nonoverlapping(data.as_ptr(), data.len()) };
             return Ok(data.len());
         };
         bounce.write_all_at(data, 0)?;
+        self.read_from(bounce, offset, data.len())
+    }
+
+    /// Stores the first bytes of `source` by one read. Returns as [`Self::store`] does.
+    pub(super) fn read_from(
+        &self,
+        source: &File,
+        offset: usize,
+        length: usize,
+    ) -> io::Result<usize> {
+        let address = self.address(offset, length);
         // SAFETY: the range is mapped, and no reference points into it.
-        let count = unsafe { libc::pread(bounce.as_raw_fd(), address.cast(), data.len(), 0) };
+        let count = unsafe { libc::pread(source.as_raw_fd(), address.cast(), length, 0) };
         match Errno::result(count) {
             Err(Errno::EFAULT) => Ok(0),
             count => Ok(count?.unsigned_abs()),

@@ -44,6 +44,10 @@ pub(super) enum Kind {
     CopyWrite,
     AioWrite,
     UringWrite,
+    /// pwritev2 with RWF_APPEND, in place of O_APPEND
+    RwfAppend,
+    /// Rwf-append also applies if another mount can have changed the size unnoticed
+    RwfAppendStale,
     Flock,
     PosixLock,
     OfdLock,
@@ -56,12 +60,16 @@ pub(super) enum Kind {
     Append,
     /// O_APPEND is also combined with O_RDWR
     AppendRdwr,
+    /// O_APPEND is set by fcntl, as fdopen sets it
+    AppendFcntl,
     /// O_DIRECT
     Direct,
     /// O_DSYNC
     Dsync,
     /// O_RDONLY and O_WRONLY instead of O_RDWR
     OneWay,
+    /// Half of the writes use O_WRONLY, beside descriptors with O_RDWR
+    WriteOnly,
     /// ftruncate, truncate and O_TRUNC
     Truncate,
     Fallocate,
@@ -84,6 +92,14 @@ pub(super) enum Kind {
     NoFstatShrink,
     /// In the phase ranges, one mount stores to pages that other mounts write to
     StoreBesideWrite,
+    /// Race: during a write or copy, another thread stores to the bytes before it
+    StoreDuringWrite,
+    /// Race: another thread writes during a truncation or O_TRUNC
+    WriteDuringTruncate,
+    /// Race: O_DIRECT reads fill the mapping, beside stat on the same mount
+    ReadIntoMap,
+    /// Race: the file is a log that is only appended to and emptied, so readers may not see zeros
+    Copytruncate,
     Quota,
     FullDisk,
 }
@@ -155,6 +171,44 @@ const CHANCES: &[(f64, &[Kind])] = &[
     (0.7, &[Kind::NoFstat, Kind::NoFstatShrink]),
 ];
 
+/// As [`CHANCES`], for [`Mix::add_variants`].
+const VARIANT_CHANCES: &[(f64, Kind)] = &[
+    (0.3, Kind::RwfAppend),
+    (0.7, Kind::RwfAppendStale),
+    (0.4, Kind::AppendFcntl),
+    (0.4, Kind::WriteOnly),
+];
+
+/// The races of the phases locked and turns. Each is followed by the kinds that it needs to occur often and to show.
+const RACES: &[&[Kind]] = &[
+    &[Kind::StoreDuringWrite],
+    &[
+        Kind::StoreDuringWrite,
+        Kind::CopyWrite,
+        Kind::Large,
+        Kind::Reopen,
+    ],
+    &[
+        Kind::WriteDuringTruncate,
+        Kind::Truncate,
+        Kind::SendfileRead,
+    ],
+    &[
+        Kind::Copytruncate,
+        Kind::Truncate,
+        Kind::Append,
+        Kind::Read,
+        Kind::BystanderRead,
+    ],
+    // Another mount's recall must drop the pages, and the kernel does not report that a read has pinned them.
+    &[
+        Kind::ReadIntoMap,
+        Kind::OneMount,
+        Kind::MapStore,
+        Kind::BystanderStat,
+    ],
+];
+
 impl fmt::Display for Kind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(
@@ -219,19 +273,49 @@ impl Mix {
             mounts,
             writers: pick(rng, &[1, 2, 2, 3, WRITERS_MAX]),
             bystanders: rng.random_range(0..=3),
-            access_bytes: if kinds.contains(&Kind::Large) {
-                3 * MIB
-            } else {
-                small_bytes
-            },
+            access_bytes: small_bytes,
             pause_micros: pick(rng, &[100, 1000, 4000]),
             kinds,
         };
+        mix.add_variants(rng, excluded);
+        mix.add_race(rng, excluded);
+        if mix.has(Kind::Large) {
+            mix.access_bytes = 3 * MIB;
+        }
         mix.remove_inapplicable();
+        mix.remove_inapplicable_variants();
         (mix.first_of(READS).is_some() && mix.first_of(WRITES).is_some()).then_some(mix)
     }
 
+    /// Adds other ways to request an access. They are drawn late, so that a seed without them keeps its other kinds.
+    fn add_variants(&mut self, rng: &mut ChaCha8Rng, excluded: &[Kind]) {
+        for (chance, kind) in VARIANT_CHANCES {
+            if rng.random_bool(*chance) && !excluded.contains(kind) {
+                self.kinds.insert(*kind);
+            }
+        }
+    }
+
+    fn add_race(&mut self, rng: &mut ChaCha8Rng, excluded: &[Kind]) {
+        let race = pick(rng, RACES);
+        let is_drawn = rng.random_bool(if self.mounts == 1 { 0.8 } else { 0.4 });
+        let is_possible = self.first_of(&[Kind::Locked, Kind::Turns]).is_some()
+            && !self.refuses()
+            && (self.mounts == 1 || !race.contains(&Kind::OneMount))
+            && !race.iter().any(|kind| excluded.contains(kind));
+        if is_drawn && is_possible {
+            self.kinds.extend(race);
+            if race.iter().any(|kind| BYSTANDERS.contains(kind)) {
+                self.bystanders = self.bystanders.max(2);
+            }
+        }
+    }
+
     fn remove_inapplicable(&mut self) {
+        if self.has(Kind::Copytruncate) {
+            // A mapping shows zeros beyond the end.
+            self.remove(&[Kind::MapLoad, Kind::BystanderMap, Kind::Fallocate]);
+        }
         if self.first_of(BYSTANDERS).is_none() || self.bystanders == 0 {
             self.bystanders = 0;
             self.remove(BYSTANDERS);
@@ -259,6 +343,27 @@ impl Mix {
             self.remove(&[Kind::NoFstatShrink]);
         } else if !self.has(Kind::NoFstatShrink) {
             self.remove(&[Kind::NoFstat]);
+        }
+    }
+
+    fn remove_inapplicable_variants(&mut self) {
+        if !self.has(Kind::Records) && !self.has(Kind::Append) {
+            self.remove(&[Kind::RwfAppend, Kind::AppendFcntl]);
+        }
+        let is_unlocked =
+            self.has(Kind::Records) || (self.has(Kind::Turns) && self.has(Kind::NoFstat));
+        let may_be_stale = is_unlocked && self.mounts > 1;
+        if !may_be_stale || !self.has(Kind::RwfAppend) {
+            self.remove(&[Kind::RwfAppendStale]);
+        } else if !self.has(Kind::RwfAppendStale) {
+            self.remove(&[Kind::RwfAppend]);
+        }
+        if may_be_stale && (self.has(Kind::RwfAppend) || self.has(Kind::AppendFcntl)) {
+            // With O_RDWR, the kernel caches these appends at the end that it knows (docs/reference/semantics.md).
+            self.remove(&[Kind::AppendRdwr]);
+        }
+        if self.has(Kind::OneWay) || self.has(Kind::Records) {
+            self.remove(&[Kind::WriteOnly]);
         }
     }
 
@@ -329,6 +434,15 @@ mod tests {
                     .any(|mix| mix.has(kind))
             };
             assert!(occurs(&[]) && !occurs(&[kind]), "{kind}");
+        }
+    }
+
+    #[test]
+    fn every_race_occurs_on_one_mount_with_all_that_it_needs() {
+        for race in RACES {
+            let mut mixes = (0..300).filter_map(|seed| Mix::draw(seed, 1, &[]));
+            let has_race = |mix: Mix| race.iter().all(|kind| mix.has(*kind));
+            assert!(mixes.any(has_race), "{race:?}");
         }
     }
 }

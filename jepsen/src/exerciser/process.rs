@@ -65,8 +65,9 @@ pub(crate) fn run(assignment: &str) -> Result<()> {
     let (board, mut rng) = (shared.get(), ChaCha8Rng::seed_from_u64(mix.seed));
     rng.set_stream(1 + index as u64);
     let faults_may_fail = mix.refuses() || role == Role::Bystander;
-    let mut access = Access::new(path, trace, faults_may_fail, &board.writes, index)?;
-    if role != Role::Auditor && (mix.has(Kind::CopyRead) || mix.has(Kind::CopyWrite)) {
+    let mut access = Access::new(path, mix, trace, faults_may_fail, &board.writes, index)?;
+    let sibling_users = [Kind::CopyRead, Kind::CopyWrite, Kind::ReadIntoMap];
+    if role != Role::Auditor && mix.first_of(&sibling_users).is_some() {
         access.create_sibling()?;
     }
     let reference = open_or_create(&home.join("reference"))?;

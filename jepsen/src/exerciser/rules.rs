@@ -5,6 +5,9 @@ use std::ops::{Range, RangeInclusive};
 
 use super::content::{self, Record};
 
+/// A read that overlaps both a truncation and the next append can return zeros on ext4 too, within microseconds.
+const ZERO_READS_MAX: usize = 2;
+
 /// A broken rule.
 #[derive(Debug)]
 pub(super) struct Violation {
@@ -128,6 +131,14 @@ pub(super) fn immutable(offset: usize, found: &[u8], seen: &[u8]) -> Verdict {
         .zip(seen)
         .map(|(&now, &before)| if before == 0 { now } else { before });
     equal(offset, found, &Vec::from_iter(merged), &[])
+}
+
+/// A log that is emptied shows its readers hardly any zeros. `count` reads of the round have returned some.
+pub(super) fn zero_reads(count: usize) -> Verdict {
+    if count <= ZERO_READS_MAX {
+        return Ok(());
+    }
+    violation("log-zeros", format!("{count} reads have returned zeros"))
 }
 
 /// The file consists of whole records, in each writer's order, and has as many of each writer as were acknowledged.

@@ -17,7 +17,7 @@ use rustix::fs::FallocateFlags;
 use super::board::{Board, CHANGES_MAX};
 use super::mix::{APPENDS, Kind, LOCKS, PAGE, READS, WRITES, pick};
 use super::worker::{FILE_BYTES_MAX, Phase, Worker, align};
-use super::{content, rules};
+use super::{content, races, rules};
 
 const CALLS_PER_TURN_MAX: usize = 3;
 
@@ -103,7 +103,11 @@ impl Phase for Serial {
         let expected = worker.read_reference(offset, found.len())?;
         let changes = &worker.board.changes[versions[0] + 1..=worker.board.latest.started.get()];
         let changing = Vec::from_iter(changes.iter().map(|it| it.start.get()..it.end.get()));
-        Ok(rules::equal(offset, found, &expected, &changing)?)
+        rules::equal(offset, found, &expected, &changing)?;
+        if worker.mix.has(Kind::Copytruncate) && found.contains(&0) {
+            rules::zero_reads(worker.board.zero_reads.add(1))?;
+        }
+        Ok(())
     }
 }
 
@@ -119,8 +123,8 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
     }
     for _ in 0..pick(&mut worker.rng, &[1, 1, 2, CALLS_PER_TURN_MAX]) {
         let latest = board.latest.acknowledged.get();
-        // A refused change takes two entries.
-        if board.is_stopped() || latest + 2 >= CHANGES_MAX {
+        // A race takes up to three entries.
+        if board.is_stopped() || latest + 3 >= CHANGES_MAX {
             break;
         }
         if board.latest.started.get() != latest {
@@ -140,6 +144,15 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
             worker.check_size(&Serial, true)?;
         } else if lock == Lock::Shared || worker.rng.random_bool(0.2) {
             worker.check_read(&Serial, READS, is_current(worker))?;
+        } else if worker.mix.has(Kind::Copytruncate) {
+            append_or_empty(worker, size)?;
+        } else if worker.chance(Kind::WriteDuringTruncate, 0.5) {
+            races::write_during_truncate(worker, size)?;
+        } else if size > 0 && worker.chance(Kind::StoreDuringWrite, 0.6) {
+            if !is_current(worker) && !worker.mix.skips_fstat(Kind::MapStore) {
+                worker.check_size(&Serial, false)?;
+            }
+            races::store_during_write(worker, size)?;
         } else if worker.chance(Kind::Truncate, 0.2) {
             let near = worker.draw_range(size.min(FILE_BYTES_MAX));
             let new_size = pick(&mut worker.rng, &[near.start, near.end, align(&near).start]);
@@ -153,25 +166,23 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
     Ok(())
 }
 
-/// Announces a change, and returns its number.
-fn begin(board: &Board, range: &Range<usize>, new_size: usize) -> usize {
-    let change = &board.changes[board.latest.started.get() + 1];
-    change.start.set(range.start);
-    change.end.set(range.end);
-    change.size.set(new_size);
-    board.latest.started.add(1)
-}
-
-fn acknowledge(board: &Board) {
-    board.latest.acknowledged.set(board.latest.started.get());
+fn append_or_empty(worker: &mut Worker<'_>, size: usize) -> Result<()> {
+    if size >= FILE_BYTES_MAX || (size > 0 && worker.rng.random()) {
+        truncate(worker, size, 0)
+    } else {
+        write(worker, size)
+    }
 }
 
 fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
     let (mut kind, may_grow) = (worker.draw_kind(WRITES), size < FILE_BYTES_MAX);
-    let appends = may_grow && worker.chance(Kind::Append, 0.4);
+    let appends =
+        may_grow && (worker.mix.has(Kind::Copytruncate) || worker.chance(Kind::Append, 0.4));
     // Stores cannot extend the file, so other writes do that for them.
     let needs_growth = kind == Kind::MapStore && (size == 0 || worker.rng.random_bool(0.25));
-    if appends || needs_growth || (kind == Kind::SeekWrite && !may_grow) {
+    if appends {
+        kind = worker.draw_append_kind();
+    } else if needs_growth || (kind == Kind::SeekWrite && !may_grow) {
         kind = worker.draw_kind(APPENDS);
     }
     let mut range = worker.draw_range(size.min(FILE_BYTES_MAX));
@@ -184,7 +195,8 @@ fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
         };
         range = size + gap..size + gap + range.len();
     }
-    if worker.mix.has(Kind::Aligned) || worker.chance(Kind::Direct, 0.6) {
+    let reads_into_map = worker.chance(Kind::ReadIntoMap, 0.8);
+    if worker.mix.has(Kind::Aligned) || reads_into_map || worker.chance(Kind::Direct, 0.6) {
         range = align(&range);
     }
     if is_at_end {
@@ -201,7 +213,10 @@ fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
     } else {
         size
     };
-    let data = content::bytes(begin(worker.board, &range, size.max(range.end)), &range);
+    let data = content::bytes(
+        worker.board.begin_change(&range, size.max(range.end)),
+        &range,
+    );
     // The write goes ahead at a wrong position too, so that the audit shows the damage.
     let written = worker.write(kind, flags, range.start, &data);
     rules::size(position, &(size..=size)).context(kind)?;
@@ -209,7 +224,7 @@ fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
         return discard_refused(worker, size, &range);
     }
     worker.reference.write_all_at(&data, range.start as u64)?;
-    acknowledge(worker.board);
+    worker.board.acknowledge_changes();
     Ok(())
 }
 
@@ -225,25 +240,13 @@ fn discard_refused(worker: &mut Worker<'_>, size: usize, range: &Range<usize>) -
 }
 
 fn truncate(worker: &mut Worker<'_>, size: usize, new_size: usize) -> Result<()> {
-    begin(worker.board, &(new_size.min(size)..size), new_size);
-    let flags = worker.mode(OFlag::O_WRONLY);
-    let result =
-        if new_size == 0 && !worker.access.is_open(flags | OFlag::O_TRUNC) && worker.rng.random() {
-            worker.access.descriptor(flags | OFlag::O_TRUNC).map(drop)
-        } else if worker.rng.random_bool(0.3) {
-            let length = new_size.try_into()?;
-            worker.trace.call(format_args!("truncate {new_size}"), || {
-                nix::unistd::truncate(worker.path, length)
-            })
-        } else {
-            let file = worker.access.descriptor(flags)?;
-            worker.trace.call(format_args!("ftruncate {new_size}"), || {
-                file.set_len(new_size as u64)
-            })
-        };
+    worker
+        .board
+        .begin_change(&(new_size.min(size)..size), new_size);
+    let result = worker.truncate(new_size);
     if worker.unless_refused(result)? {
         worker.reference.set_len(new_size as u64)?;
-        acknowledge(worker.board);
+        worker.board.acknowledge_changes();
     } else {
         // The size is now undefined. The audit still checks the bytes below it.
         worker.board.stop();
@@ -274,7 +277,7 @@ fn fallocate(worker: &mut Worker<'_>, size: usize) -> Result<()> {
     } else {
         range.start..range.end.min(size)
     };
-    begin(worker.board, &zeroed, new_size);
+    worker.board.begin_change(&zeroed, new_size);
     if worker.fallocate(mode, &range)? {
         worker
             .reference
@@ -283,8 +286,8 @@ fn fallocate(worker: &mut Worker<'_>, size: usize) -> Result<()> {
     } else if worker.mix.refuses() {
         return discard_refused(worker, size, &range);
     } else {
-        begin(worker.board, &(size..size), size);
+        worker.board.begin_change(&(size..size), size);
     }
-    acknowledge(worker.board);
+    worker.board.acknowledge_changes();
     Ok(())
 }

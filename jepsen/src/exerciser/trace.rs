@@ -26,6 +26,14 @@ impl Trace {
         Ok(Self { file, process })
     }
 
+    /// The trace of a second thread of this process.
+    pub(super) fn for_thread(&self) -> io::Result<Self> {
+        Ok(Self {
+            file: self.file.try_clone()?,
+            process: format!("{}-thread", self.process),
+        })
+    }
+
     /// Lines start with the minutes and seconds of UTC, to match them with the mounts' logs.
     pub(super) fn note(&self, text: Arguments<'_>) {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();

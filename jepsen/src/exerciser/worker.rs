@@ -15,7 +15,7 @@ use rustix::fs::FallocateFlags;
 
 use super::access::Access;
 use super::board::Board;
-use super::mix::{Kind, MIB, Mix, PAGE, READS, pick};
+use super::mix::{APPENDS, Kind, MIB, Mix, PAGE, READS, pick};
 use super::rules;
 use super::trace::Trace;
 
@@ -85,6 +85,14 @@ impl Worker<'_> {
         }
     }
 
+    pub(super) fn draw_append_kind(&mut self) -> Kind {
+        if self.chance(Kind::RwfAppend, 0.7) {
+            Kind::RwfAppend
+        } else {
+            self.draw_kind(APPENDS)
+        }
+    }
+
     pub(super) fn draw_length(&mut self) -> usize {
         let most = self.mix.access_bytes / pick(&mut self.rng, &[1, 1, 3, 30]);
         self.rng.random_range(1..=most)
@@ -120,8 +128,12 @@ impl Worker<'_> {
             _ if kind == Kind::MapStore => return OFlag::O_RDWR,
             true if self.chance(Kind::AppendRdwr, 0.7) => OFlag::O_RDWR | OFlag::O_APPEND,
             true => OFlag::O_WRONLY | OFlag::O_APPEND,
+            false if self.chance(Kind::WriteOnly, 0.5) => OFlag::O_WRONLY,
             false => self.mode(OFlag::O_WRONLY),
         };
+        if kind == Kind::RwfAppend {
+            flags.remove(OFlag::O_APPEND);
+        }
         flags.set(
             OFlag::O_DIRECT,
             is_aligned && self.chance(Kind::Direct, 0.8),
@@ -279,6 +291,24 @@ impl Worker<'_> {
         rules::length(&range, found.len(), &(range.end..=range.end))
             .and_then(|()| rules::equal(offset, &found, &data[..length], &[]))
             .with_context(|| format!("{kind} of own write"))
+    }
+
+    /// Sets the size by O_TRUNC, truncate or ftruncate.
+    pub(super) fn truncate(&mut self, size: usize) -> Result<()> {
+        let flags = self.mode(OFlag::O_WRONLY);
+        if size == 0 && !self.access.is_open(flags | OFlag::O_TRUNC) && self.rng.random() {
+            self.access.descriptor(flags | OFlag::O_TRUNC).map(drop)
+        } else if self.rng.random_bool(0.3) {
+            let length = size.try_into()?;
+            self.trace.call(format_args!("truncate {size}"), || {
+                nix::unistd::truncate(self.path, length)
+            })
+        } else {
+            let file = self.access.descriptor(flags)?;
+            self.trace.call(format_args!("ftruncate {size}"), || {
+                file.set_len(size as u64)
+            })
+        }
     }
 
     /// Returns false if it was refused, or the filesystem lacks this mode.
