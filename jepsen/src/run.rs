@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use nix::sched::{CloneFlags, unshare};
 use polyfs_processes::metadata::Metadata;
+use polyfs_schema::limits::SESSION_TERM;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -23,6 +24,9 @@ use crate::workloads::Workload;
 
 /// A fault lasts so long: longer than elections and leases, and sometimes longer than what the master takes for silence.
 pub(crate) const FAULT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(8));
+// So no running mount may lose a lock, and every EIO and logged error is a finding. A longer absence could rightly fence
+// this process, and with it all clients of that mount.
+const _: () = assert!(FAULT.1.as_secs() < SESSION_TERM.as_secs());
 /// ... and then all is well for so long.
 pub(crate) const CALM: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
 /// How long clients may take to end their last calls.

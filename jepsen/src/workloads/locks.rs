@@ -80,7 +80,7 @@ impl Work for Locks {
             return;
         };
         if !client.lock(lock, by) {
-            // Lost locks shut a descriptor out for good (docs/reference/semantics.md): a new one can lock again.
+            // Descriptors come and go while others hold the lock.
             if random.random_ratio(1, 50) {
                 client.leave(LOCK);
             }
