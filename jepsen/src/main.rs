@@ -6,6 +6,7 @@
 mod client;
 mod cluster;
 mod cpu_quota;
+mod deployment;
 mod descriptors;
 mod disk;
 mod errno;

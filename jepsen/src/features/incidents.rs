@@ -1,18 +1,17 @@
 //! The faults and admin actions that belong to single features. Each fails unless its feature took effect.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use nix::sys::signal::Signal;
 use polyfs_processes as processes;
 use polyfs_processes::cluster::Status;
 use polyfs_schema::limits::{CALL_DEADLINE, SESSION_TERM};
 
-use super::deployment::{AMPLE_QUOTA, Deployment, LEASES_RETURNED};
-use super::image::BLOCK_BYTES;
-use super::selection::Feature;
 use crate::cluster::{Cluster, HEAL_LIMIT, until};
+use crate::deployment::image::BLOCK_BYTES;
+use crate::deployment::{CACHE_DIRECTORY, Deployment, LEASES_RETURNED};
 
 /// Far below the rate at which an uplink counts as slow.
 const SLOW_UPLINK: &str = "24mbit";
@@ -28,7 +27,7 @@ pub(super) fn throttle(cluster: &Cluster) -> Result<()> {
 }
 
 /// Writes until a follower passes the data on. Before any split or sealing, only forwarding makes a second node send it.
-pub(super) fn start_forwarding(deployment: &Deployment<'_>) -> Result<()> {
+pub(super) fn start_forwarding(deployment: &Deployment) -> Result<()> {
     let (cluster, mut writer) = (&deployment.cluster, deployment.writer(0));
     throttle(cluster)?;
     let sent = || -> Result<Vec<u64>> {
@@ -51,14 +50,14 @@ pub(super) fn start_forwarding(deployment: &Deployment<'_>) -> Result<()> {
 }
 
 /// Has all volumes seal their cold chunks. Later clones inherit the option.
-pub(super) fn seal(deployment: &Deployment<'_>) -> Result<String> {
-    for volume in &deployment.volumes {
+pub(super) fn seal(deployment: &Deployment, has_pools: bool) -> Result<String> {
+    for volume in deployment.volumes() {
         let mut set = vec!["volume", "set", volume.name.as_str(), "--erasure-after=2s"];
-        if deployment.features.has(Feature::Pools) {
+        if has_pools {
             // `--replicas all` prevents sealing.
             set.push("--replicas=default");
         }
-        deployment.cluster.admin(&set)?;
+        deployment.admin(&set)?;
     }
     let blocks = |status: &Status| status.erasure.map_or(0, |erasure| erasure.blocks);
     let driver = &deployment.cluster.driver;
@@ -66,7 +65,7 @@ pub(super) fn seal(deployment: &Deployment<'_>) -> Result<String> {
     Ok(format!("{} blocks sealed", blocks(&status)))
 }
 
-pub(super) fn split(deployment: &Deployment<'_>) -> Result<String> {
+pub(super) fn split(deployment: &Deployment) -> Result<String> {
     let driver = &deployment.cluster.driver;
     let before = driver.reach("there is a master", HEAL_LIMIT, |it| it.master.is_some())?;
     driver.set("region_size", "1MiB")?;
@@ -81,32 +80,13 @@ pub(super) fn split(deployment: &Deployment<'_>) -> Result<String> {
     ))
 }
 
-/// Lowers a volume's quota below its usage until its writers are refused. No other volume may be affected.
-pub(super) fn exhaust_quota(deployment: &Deployment<'_>) -> Result<String> {
-    let volume = deployment.volume_of(0);
-    deployment
-        .cluster
-        .admin(&["volume", "set", &volume.name, "--size", "8KiB"])?;
-    until("the quota refuses a write", || {
-        Ok(volume.ledger.lock().quota_errors > 2)
-    })?;
-    deployment
-        .cluster
-        .admin(&["volume", "set", &volume.name, "--size", AMPLE_QUOTA])?;
-    for other in deployment.volumes.iter().filter(|it| it.id != volume.id) {
-        let errors = other.ledger.lock().quota_errors;
-        ensure!(
-            errors == 0,
-            "volume {} got EDQUOT {errors} times within its quota",
-            other.name
-        );
-    }
-    Ok(format!("quota of {} exhausted", volume.name))
-}
-
-/// Pauses a mount with unsynced changes until its session has expired, and takes a snapshot meanwhile. The mount's next
+/// Pauses a mount with unsynced changes until its session has expired, and runs `meanwhile`. The mount's next
 /// fsync must fail, or those changes must exist. Its own writer must not be running.
-pub(super) fn pause_mount(deployment: &mut Deployment<'_>, mount: usize) -> Result<String> {
+pub(super) fn pause_mount(
+    deployment: &mut Deployment,
+    mount: usize,
+    meanwhile: impl FnOnce(&mut Deployment) -> Result<()>,
+) -> Result<String> {
     let mut writer = deployment.writer(mount);
     let commit = writer.create(1, true)?;
     // Finding the worker is slow, and the queue commits within milliseconds.
@@ -115,10 +95,10 @@ pub(super) fn pause_mount(deployment: &mut Deployment<'_>, mount: usize) -> Resu
     writer.create_unsynced(20)?;
     nix::sys::signal::kill(worker, Signal::SIGSTOP)?;
     let paused = Instant::now();
-    let snapshot = deployment.snapshot(mount);
+    let result = meanwhile(deployment);
     std::thread::sleep((SESSION_TERM + MARGIN).saturating_sub(paused.elapsed()));
     nix::sys::signal::kill(worker, Signal::SIGCONT)?;
-    snapshot?;
+    result?;
     std::thread::sleep(MARGIN);
     let outcome = match writer.write(&commit, 0..1, true) {
         Ok(()) => "succeeded".into(),
@@ -144,11 +124,11 @@ fn copy_directory(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Restores a node from a copy that lacks the last seconds of its writes, as from a VM snapshot. Its peers keep running.
-pub(super) fn roll_back(deployment: &mut Deployment<'_>, node: usize) -> Result<String> {
+pub(super) fn roll_back(deployment: &mut Deployment, node: usize) -> Result<String> {
     let cluster = &mut deployment.cluster;
     let (data, copy) = (
         cluster.driver.data(node).to_owned(),
-        deployment.setup.home.join("disk-copy"),
+        deployment.plan.home.join("disk-copy"),
     );
     cluster.driver.signal(node, Signal::SIGSTOP)?;
     let copied = copy_directory(&data, &copy);
@@ -168,8 +148,8 @@ pub(super) fn roll_back(deployment: &mut Deployment<'_>, node: usize) -> Result<
 }
 
 /// Fails unless the mounts have stored something in their disk cache.
-pub(super) fn check_cache_is_used(deployment: &Deployment<'_>) -> Result<()> {
-    let mut directories = vec![deployment.cache_dir()];
+pub(super) fn check_cache_is_used(deployment: &Deployment) -> Result<()> {
+    let mut directories = vec![PathBuf::from(deployment.file(CACHE_DIRECTORY))];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory)? {
             let entry = entry?;

@@ -7,18 +7,11 @@
 //! | `selection` | which features a seed uses |
 //! | `rounds` | the schedule: writers, faults and checks |
 //! | `incidents`, `recovery` | the faults and admin actions of single features; the lost quorum |
-//! | `deployment` | the cluster with its volumes, snapshots and mounts |
-//! | `writer`, `image` | what programs write, and how it is read back |
-//! | `ledger` | the checker |
 
-mod deployment;
-pub(crate) mod image;
 mod incidents;
-pub(crate) mod ledger;
 mod recovery;
 mod rounds;
 mod selection;
-pub(crate) mod writer;
 
 pub(crate) use self::rounds::run;
 pub(crate) use self::selection::Feature;

@@ -15,30 +15,29 @@ use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 
-use super::deployment::Deployment;
-use super::image::{self, Image, Reading};
-use super::ledger::{self, Damage, Time};
-use super::rounds::while_writing;
 use crate::client::Cache;
 use crate::cluster::HEAL_LIMIT;
+use crate::deployment::Deployment;
+use crate::deployment::image::{self, Image, Reading};
+use crate::deployment::ledger::{self, Damage, Time};
 use crate::log::Reach;
 
 /// How long the writers work while a survivor is down.
 const LAG: Duration = Duration::from_secs(4);
 
 pub(super) fn lose_quorum_and_recover(
-    deployment: &mut Deployment<'_>,
+    deployment: &mut Deployment,
     random: &mut ChaCha8Rng,
 ) -> Result<()> {
     let settled = settle(deployment)?;
     let mut survivors = choose_survivors(deployment, random)?;
     let lagging = *survivors.last().expect("the master survives");
     deployment.cluster.driver.kill(lagging)?;
-    while_writing(deployment, None, random.random(), |_| {
+    deployment.while_writing(0..deployment.plan.mounts, random.random(), |_| {
         std::thread::sleep(LAG);
         Ok(())
     })?;
-    (0..deployment.setup.mounts).try_for_each(|mount| deployment.cluster.unmount(mount))?;
+    (0..deployment.plan.mounts).try_for_each(|mount| deployment.cluster.unmount(mount))?;
     let nodes = 0..deployment.cluster.size();
     for node in nodes.clone().filter(|node| *node != lagging) {
         deployment.cluster.driver.kill(node)?;
@@ -53,7 +52,7 @@ pub(super) fn lose_quorum_and_recover(
     let mut salvaged = salvage(deployment, &survivors)?;
     let (damage, output) = recover(deployment, &survivors)?;
     let given_up = salvage_only_paths(&output);
-    for (volume, image) in deployment.volumes.iter().zip(&mut salvaged) {
+    for (volume, image) in deployment.volumes().iter().zip(&mut salvaged) {
         let prefix = fsck_prefix(&volume.name);
         image.retain(|path, _| !given_up.contains(&format!("{prefix}/{path}").as_str()));
     }
@@ -76,7 +75,7 @@ pub(super) fn lose_quorum_and_recover(
 }
 
 /// Returns a time before which every replica has all acknowledged changes: a scrub compares them at one log position.
-fn settle(deployment: &Deployment<'_>) -> Result<Time> {
+fn settle(deployment: &Deployment) -> Result<Time> {
     let now = deployment.log.now();
     let (_, scrub) = deployment.cluster.driver.scrub()?;
     ensure!(
@@ -87,7 +86,7 @@ fn settle(deployment: &Deployment<'_>) -> Result<Time> {
 }
 
 /// A minority of the nodes. The master's node is the first, so that the names of volumes and snapshots survive.
-fn choose_survivors(deployment: &Deployment<'_>, random: &mut ChaCha8Rng) -> Result<Vec<usize>> {
+fn choose_survivors(deployment: &Deployment, random: &mut ChaCha8Rng) -> Result<Vec<usize>> {
     let cluster = &deployment.cluster;
     let master = cluster.master().context("there is no master")?;
     let mut nodes: Vec<usize> = (0..cluster.size()).filter(|node| *node != master).collect();
@@ -98,25 +97,21 @@ fn choose_survivors(deployment: &Deployment<'_>, random: &mut ChaCha8Rng) -> Res
 }
 
 /// Runs a command on the survivors' directories. It runs on a survivor's machine, because `recover` probes the lost nodes.
-fn offline(
-    deployment: &Deployment<'_>,
-    arguments: &[&str],
-    survivors: &[usize],
-) -> Result<Finished> {
+fn offline(deployment: &Deployment, arguments: &[&str], survivors: &[usize]) -> Result<Finished> {
     let cluster = &deployment.cluster;
     let machine = cluster.machine(survivors[0]);
-    let mut command = cluster.network().command(machine, &deployment.setup.binary);
+    let mut command = cluster.network().command(machine, &deployment.plan.binary);
     command.args(arguments).arg("--data");
     command.args(survivors.iter().map(|node| cluster.driver.data(*node)));
     let finished = processes::run(&mut command, HEAL_LIMIT, Echo::Hide)?;
-    let log = processes::mount::fresh_log(&deployment.setup.home, arguments[0]);
+    let log = processes::mount::fresh_log(&deployment.plan.home, arguments[0]);
     std::fs::write(log, &finished.text)?;
     Ok(finished)
 }
 
 /// What salvage can read of each volume.
-fn salvage(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<Vec<Image>> {
-    let to = deployment.setup.home.join("disk-salvaged");
+fn salvage(deployment: &Deployment, survivors: &[usize]) -> Result<Vec<Image>> {
+    let to = deployment.plan.home.join("disk-salvaged");
     let finished = offline(
         deployment,
         &["salvage", "--to", &to.to_string_lossy()],
@@ -128,9 +123,9 @@ fn salvage(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<Vec<Image
         cache: Cache::Used,
         expects_damage: false,
     };
-    let volumes = deployment.volumes.iter();
+    let volumes = deployment.volumes().iter();
     volumes
-        .map(|volume| image::read_image(&to.join(&volume.name), deployment.setup.mounts, reading))
+        .map(|volume| image::read_image(&to.join(&volume.name), deployment.plan.mounts, reading))
         .collect()
 }
 
@@ -146,7 +141,7 @@ fn salvage_only_paths(output: &str) -> Vec<&str> {
 }
 
 /// Also returns the command's output.
-fn recover(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<(Damage, String)> {
+fn recover(deployment: &Deployment, survivors: &[usize]) -> Result<(Damage, String)> {
     let (mut finished, mut damage) = (
         offline(deployment, &["recover", "--yes"], survivors)?,
         Damage::Content,
@@ -170,39 +165,39 @@ fn recover(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<(Damage, 
 }
 
 fn check(
-    deployment: &Deployment<'_>,
+    deployment: &Deployment,
     salvaged: &[Image],
     during: &Range<Time>,
     damage: Damage,
 ) -> Result<()> {
     let (mut images, report) = (Vec::new(), deployment.cluster.query(&["fsck"])?);
     let named = named_paths(&report, |_| true)?;
-    for (index, volume) in deployment.volumes.iter().enumerate() {
-        let (image, ledger) = (deployment.read(index, None, damage)?, volume.ledger.lock());
+    for (volume, salvaged) in deployment.volumes().iter().zip(salvaged) {
+        let (image, ledger) = (deployment.read(&volume.name, damage)?, volume.ledger.lock());
         let mut findings = ledger.check(&image, during, damage);
-        findings.extend(ledger.check_salvaged(&salvaged[index], &image, during));
+        findings.extend(ledger.check_salvaged(salvaged, &image, during));
         findings.extend(ledger::unnamed_damage(
             &image,
             &fsck_prefix(&volume.name),
             &named,
         ));
-        deployment.report(index, None, "after the recovery", findings);
+        deployment.report(&format!("{} after the recovery", volume.name), findings);
         images.push(image);
     }
     let files = images.iter().flat_map(Image::values);
     let damaged = files.clone().filter(|content| content.is_damaged()).count();
     println!("  {damaged} of {} files give EIO", files.count());
     let lost_blocks = named_paths(&report, |kind| kind == "block-lost")?;
-    for (index, (volume, image)) in deployment.volumes.iter().zip(&images).enumerate() {
+    for (volume, image) in deployment.volumes().iter().zip(&images) {
         let prefix = fsck_prefix(&volume.name);
         let has_lost_block = |path: &str| lost_blocks.contains(&format!("{prefix}/{path}"));
-        deployment.with_mount(index, None, damage, |root| {
+        deployment.with_mount(&volume.name, damage, |root| {
             append_to_all(root, image, &has_lost_block)
         })?;
     }
     let named = named_paths(&deployment.cluster.query(&["fsck"])?, |_| true)?;
-    for (index, (volume, before)) in deployment.volumes.iter().zip(&images).enumerate() {
-        let mut after = deployment.read(index, None, damage)?;
+    for (volume, before) in deployment.volumes().iter().zip(&images) {
+        let mut after = deployment.read(&volume.name, damage)?;
         for content in after.values_mut().filter(|it| it.tail_bytes == 1) {
             content.tail_bytes = 0;
         }
@@ -213,7 +208,7 @@ fn check(
             &fsck_prefix(&volume.name),
             &named,
         ));
-        deployment.report(index, None, "after an append", findings);
+        deployment.report(&format!("{} after an append", volume.name), findings);
     }
     deployment.check_snapshots("after the recovery", damage)
 }

@@ -1,12 +1,11 @@
 //! The faults and tasks of rounds: their order, and how often each has run.
 
+use crate::deployment::Deployment;
 use anyhow::{Context as _, Result};
 use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
 
-use super::site::Site;
-
-type Run = fn(&mut Site, &mut ChaCha8Rng) -> Result<()>;
+type Run = fn(&mut Deployment, &mut ChaCha8Rng) -> Result<()>;
 
 /// A fault or a task. It fails unless it took effect, and leaves nothing behind.
 #[derive(Clone, Copy)]
@@ -89,7 +88,7 @@ impl Deck {
     /// Runs the next activity, and returns its name.
     pub(super) fn play(
         &mut self,
-        site: &mut Site,
+        site: &mut Deployment,
         random: &mut ChaCha8Rng,
     ) -> Result<&'static str> {
         let Some(index) = self.draw(random) else {

@@ -10,8 +10,11 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::activity::Activity;
-use super::site::{CRASHING_WRITER, DEFERRED_WRITER, DURABLE_WRITER, LASTING_NODES, NODES, Site};
+use super::site::{
+    CRASHING_WRITER, DEFERRED_WRITER, DURABLE_WRITER, LASTING_NODES, NODES, mount_command,
+};
 use crate::cluster::{HEAL_LIMIT, until};
+use crate::deployment::Deployment;
 use crate::nemesis::{self, admin};
 use crate::run::{FAULT, between};
 
@@ -34,14 +37,14 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("mount-upgrade", upgrade_mount),
 ];
 
-fn suffer(nemesis: &str, site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn suffer(nemesis: &str, site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let harm = nemesis::one_of(&[nemesis], &mut site.cluster, random)?;
     std::thread::sleep(between(FAULT, random));
     site.cluster.network().heal()?;
     (harm.undo)(&mut site.cluster)
 }
 
-fn kill_node(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn kill_node(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let node = random.random_range(LASTING_NODES..NODES);
     site.cluster.driver.kill(node)?;
     std::thread::sleep(between(FAULT, random));
@@ -50,7 +53,7 @@ fn kill_node(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// A new node takes over from a drained one, and is then drained and removed. Both move shards too.
-fn join_and_drain(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn join_and_drain(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let (cluster, old) = (&mut site.cluster, random.random_range(0..NODES));
     let new = cluster.spare();
     cluster.launch(new)?;
@@ -74,7 +77,7 @@ fn join_and_drain(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// The mount loses its session, and has to open a new one.
-fn pause_mount(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn pause_mount(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let mount = if random.random() {
         DURABLE_WRITER
     } else {
@@ -86,7 +89,7 @@ fn pause_mount(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
     Ok(kill(worker, Signal::SIGCONT)?)
 }
 
-fn crash_worker(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn crash_worker(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     replace_worker(site, &|| {
         Ok(kill(
             site.cluster.worker(CRASHING_WRITER)?,
@@ -95,15 +98,15 @@ fn crash_worker(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
     })
 }
 
-fn upgrade_mount(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn upgrade_mount(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     replace_worker(site, &|| {
-        let mut reload = site.mount_command("reload", CRASHING_WRITER);
+        let mut reload = mount_command(site, "reload", CRASHING_WRITER);
         processes::check("polyfs reload", &mut reload, HEAL_LIMIT).map(drop)
     })
 }
 
 /// Runs `end`, and waits until the keeper has another worker.
-fn replace_worker(site: &Site, end: &dyn Fn() -> Result<()>) -> Result<()> {
+fn replace_worker(site: &Deployment, end: &dyn Fn() -> Result<()>) -> Result<()> {
     let cluster = &site.cluster;
     let old = [
         cluster.worker(CRASHING_WRITER)?,

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `rounds` | the schedule: load, a fault, a task, then checks and a sample at a quiet point |
 //! | `activity`, `faults`, `tasks`, `pools` | what a round can do, and the order in which it is drawn |
-//! | `site` | the cluster with its volumes and mounts, and their expected content |
+//! | `site` | the nodes, volumes and mounts of its deployment; the checks between rounds |
 //! | `services` | what runs throughout: mirror, watcher, metrics, snapshot schedule and disk cache |
 //! | `probes`, `samples` | what is measured; the series and their table |
 //! | `trend` | the rule that tells a leak from a level series |

@@ -1,16 +1,12 @@
 //! The tasks that create, change and drop pools.
 
-use std::sync::Arc;
-
-use anyhow::{Context as _, Result};
-use parking_lot::Mutex;
+use anyhow::Result;
 use polyfs_processes::metadata::Metadata;
 use rand_chacha::ChaCha8Rng;
 
-use super::site::{NODES, SharedLedger, Site, check};
+use super::site::{DEFERRED, NODES};
 use crate::cluster::HEAL_LIMIT;
-use crate::features::image::Image;
-use crate::features::ledger::Ledger;
+use crate::deployment::Deployment;
 use crate::nemesis::admin;
 use crate::policies::{DEFAULT_REPLICAS, await_copies, await_purges};
 
@@ -18,17 +14,15 @@ use crate::policies::{DEFAULT_REPLICAS, await_copies, await_purges};
 const CHURNED_POOLS: usize = 50;
 
 /// The deferred volume gets a copy on every node and gives it up again, while it is written.
-pub(super) fn change_policy(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
-    let volume = Metadata::Deferred.name();
-    site.admin(&["volume", "set", volume, "--replicas=all", "--local=false"])?;
-    await_copies(&site.cluster, volume, |nodes| nodes == NODES)?;
-    site.admin(&["volume", "set", volume, "--replicas=default", "--local"])
+pub(super) fn change_policy(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
+    site.admin(&["volume", "set", DEFERRED, "--replicas=all", "--local=false"])?;
+    await_copies(&site.cluster, DEFERRED, |nodes| nodes == NODES)?;
+    site.admin(&["volume", "set", DEFERRED, "--replicas=default", "--local"])
 }
 
 /// Creates and purges volumes with policies. None of their regions may remain.
-pub(super) fn churn(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
-    let driver = &site.cluster.driver;
-    let before = admin::regions(driver)?;
+pub(super) fn churn(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
+    let before = admin::regions(&site.cluster.driver)?;
     clone_across_pools(site, random)?;
     for number in 0..CHURNED_POOLS {
         let name = format!("churned-{number}");
@@ -36,6 +30,7 @@ pub(super) fn churn(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
         site.admin(&["volume", "remove", &name, "--now"])?;
     }
     await_purges(&site.cluster)?;
+    let driver = &site.cluster.driver;
     driver.reach("the pools are dropped", HEAL_LIMIT, |status| {
         status.health == "ok" && status.region_count() <= before
     })?;
@@ -43,35 +38,17 @@ pub(super) fn churn(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// A clone raises the replicas of its origin's pool, and outlives the origin.
-fn clone_across_pools(site: &Site, random: &mut ChaCha8Rng) -> Result<()> {
-    site.admin(&["volume", "create", "origin", "--replicas=1"])?;
-    let image = write_and_check(site, "origin", &SharedLedger::default(), random)?;
-    await_copies(&site.cluster, "origin", |nodes| nodes == 1)?;
-    site.admin(&[
-        "volume",
-        "clone",
-        "origin",
-        "borrower",
-        "--replicas=default",
-    ])?;
-    await_copies(&site.cluster, "origin", |nodes| nodes == DEFAULT_REPLICAS)?;
-    site.admin(&["volume", "remove", "origin", "--now"])?;
-    let ledger = Arc::new(Mutex::new(Ledger::inheriting(&image)));
-    write_and_check(site, "borrower", &ledger, random)?;
-    site.admin(&["volume", "remove", "borrower", "--now"])
-}
-
-/// Changes a volume, and returns what a new mount then reads.
-fn write_and_check(
-    site: &Site,
-    volume: &str,
-    ledger: &SharedLedger,
-    random: &mut ChaCha8Rng,
-) -> Result<Image> {
-    let mount = site.mount_temporarily(&["--volume", volume])?;
-    site.write_some(&mount.point, Metadata::Durable, ledger, random)?;
-    mount.stop()?;
-    let (image, now) = (site.read_mounted(&["--volume", volume])?, site.log.now());
-    check(ledger, &image, now..now).with_context(|| format!("the volume {volume}"))?;
-    Ok(image)
+fn clone_across_pools(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
+    let (origin, clone) = ("origin", "borrower");
+    site.create_volume(origin, Metadata::Durable, &["--replicas=1"])?;
+    site.write_some(origin, random)?.stop()?;
+    let image = site.check_volume(origin)?;
+    await_copies(&site.cluster, origin, |nodes| nodes == 1)?;
+    site.admin(&["volume", "clone", origin, clone, "--replicas=default"])?;
+    site.track_clone(origin, clone, &image);
+    await_copies(&site.cluster, origin, |nodes| nodes == DEFAULT_REPLICAS)?;
+    site.remove_volume(origin)?;
+    site.write_some(clone, random)?.stop()?;
+    site.check_volume(clone)?;
+    site.remove_volume(clone)
 }

@@ -8,9 +8,10 @@ use polyfs_processes::inspect;
 
 use super::samples::{Gauge, MIB, Sample, Unit};
 use super::services::{MIRROR_STATE, Services};
-use super::site::{CRASHING_WRITER, HEAP_REPORTS, LASTING_NODES, MOUNTS, NODES, Site};
+use super::site::{CRASHING_WRITER, HEAP_REPORTS, LASTING_NODES, MOUNTS, NODES};
 use super::tasks::REPOSITORY;
 use crate::cluster::HEAL_LIMIT;
+use crate::deployment::{CACHE_DIRECTORY, Deployment};
 use crate::disk::allocated_bytes;
 
 /// A node's database cache follows the change log, which takes many hours to reach its limit.
@@ -30,7 +31,7 @@ struct Process {
 pub(super) struct Probes(Vec<Process>);
 
 impl Probes {
-    pub(super) fn new(site: &Site, services: &Services) -> Result<Self> {
+    pub(super) fn new(site: &Deployment, services: &Services) -> Result<Self> {
         let (cluster, mut processes) = (&site.cluster, Vec::new());
         let mut add = |name, id, memory_tolerance| {
             processes.push(Process {
@@ -66,7 +67,7 @@ impl Probes {
     }
 
     /// Waits until no replica moves, and measures. Fails if one of the processes has ended.
-    pub(super) fn sample(&self, site: &Site, services: &Services) -> Result<Sample> {
+    pub(super) fn sample(&self, site: &Deployment, services: &Services) -> Result<Sample> {
         let status = site
             .cluster
             .driver
@@ -131,7 +132,7 @@ impl Probes {
             ("nodes.data-files", 16, node_file_bytes(site, "data-")?),
             ("nodes.logs", 16, node_file_bytes(site, "log-")?),
             ("nodes.databases", 8, node_file_bytes(site, "state")?),
-            ("disk-cache.size", 4, local("cache")?),
+            ("disk-cache.size", 4, local(CACHE_DIRECTORY)?),
             ("backups.size", 8, local(REPOSITORY)?),
             ("mirror.state", 1, local(MIRROR_STATE)?),
         ] {
@@ -161,8 +162,8 @@ impl Probes {
 }
 
 /// The live bytes of a process's heap, and the size of the tables that it has mapped.
-fn allocated_memory(site: &Site, process: u32) -> Result<(u64, u64)> {
-    let path = site.home().join(HEAP_REPORTS).join(process.to_string());
+fn allocated_memory(site: &Deployment, process: u32) -> Result<(u64, u64)> {
+    let path = site.plan.home.join(HEAP_REPORTS).join(process.to_string());
     let report = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let (heap, tables) = report.trim().split_once(' ').context("a bad heap report")?;
     Ok((heap.parse()?, tables.parse()?))
@@ -181,13 +182,13 @@ pub(super) fn used_bytes(status: &Status) -> u64 {
 }
 
 /// The space of one kind of file in all data directories.
-pub(super) fn node_file_bytes(site: &Site, prefix: &str) -> Result<u64> {
+pub(super) fn node_file_bytes(site: &Deployment, prefix: &str) -> Result<u64> {
     let bytes = |node| allocated_bytes(site.cluster.driver.data(node), prefix);
     (0..NODES).map(bytes).sum()
 }
 
 /// The number of items that a command lists.
-pub(super) fn listed(site: &Site, command: &[&str]) -> Result<u64> {
+pub(super) fn listed(site: &Deployment, command: &[&str]) -> Result<u64> {
     let reply = site.cluster.query(command)?;
     let items = reply.as_array();
     let items = items.with_context(|| format!("polyfs {} printed {reply}", command.join(" ")))?;

@@ -3,7 +3,7 @@
 //! In each round the writers work through one fault and then one task. Then they stop, and everything is checked and measured.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _};
@@ -13,16 +13,14 @@ use super::activity::Deck;
 use super::probes::Probes;
 use super::samples::Samples;
 use super::services::{self, Services};
-use super::site::{Site, WRITERS};
+use super::site::{self, WRITERS};
 use super::{faults, tasks, teardown, trend};
-use crate::features::writer;
+use crate::deployment::{Deployment, LEASES_RETURNED};
 use crate::run::{CALM, between};
 use crate::verdict::alarms;
 
 /// In a shorter soak the caches are still filling, so its trends are not judged.
 const JUDGED_SECONDS_MIN: u64 = 1200;
-/// A mount returns its leases after 2 s.
-const SETTLING: Duration = Duration::from_millis(2500);
 
 /// `polyfs-jepsen soak`.
 #[derive(clap::Args)]
@@ -116,7 +114,7 @@ pub(crate) fn run(options: &Options, binary: &Path, home: &Path, samples: &Path)
 impl Soak {
     fn play(&mut self, options: &Options, binary: &Path, home: &Path) -> Result<()> {
         let mut random = ChaCha8Rng::seed_from_u64(options.seed);
-        let mut site = Site::start(binary, home).context("the start")?;
+        let mut site = site::start(binary, home).context("the start")?;
         let mut services = Services::start(&site).context("the start")?;
         let probes = Probes::new(&site, &services)?;
         let started = Instant::now();
@@ -125,10 +123,14 @@ impl Soak {
             || (options.judges_trends() && self.rounds < trend::SAMPLES_MIN)
         {
             let round = self.rounds + 1;
-            let name =
-                (self.work(&mut site, &mut random)).with_context(|| format!("round {round}"))?;
-            std::thread::sleep(SETTLING);
-            let sample = site.check_and_begin_round().and_then(|durable| {
+            let name = self.work(&mut site, &mut random).map_err(|error| {
+                // Wrong content may be the cause of the error.
+                let violations = site.log.noted().violations.into_iter();
+                violations.fold(error, anyhow::Error::context)
+            });
+            let name = name.with_context(|| format!("round {round}"))?;
+            std::thread::sleep(LEASES_RETURNED);
+            let sample = site::check_and_begin_round(&mut site).and_then(|durable| {
                 services.check(&site, &durable)?;
                 probes.sample(&site, &services)
             });
@@ -145,14 +147,13 @@ impl Soak {
     }
 
     /// Runs the next fault and task, and returns their names.
-    fn work(&mut self, site: &mut Site, random: &mut ChaCha8Rng) -> Result<String> {
-        let writers = WRITERS.map(|mount| site.writer(mount));
+    fn work(&mut self, site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<String> {
         let (has_load, mut fault, mut task) = (self.tasks.next_has_load(random), "", "");
-        writer::while_running(writers.into(), random.random(), &mut || {
+        site.while_writing(WRITERS, random.random(), |site| {
             std::thread::sleep(between(CALM, random));
             fault = self.faults.play(site, random)?;
             let after = || format!("after {fault}");
-            site.await_service().with_context(after)?;
+            site::await_service(site).with_context(after)?;
             if has_load {
                 task = self.tasks.play(site, random).with_context(after)?;
             }
@@ -160,7 +161,7 @@ impl Soak {
         })?;
         if !has_load {
             // The regions reclaim the last deleted files first.
-            std::thread::sleep(SETTLING);
+            std::thread::sleep(LEASES_RETURNED);
             task = self.tasks.play(site, random)?;
         }
         Ok(format!("{fault}+{task}"))

@@ -4,17 +4,18 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use polyfs_processes::metadata::Metadata;
 use polyfs_processes::mount::STOP_LIMIT;
 use polyfs_processes::{self as processes, Daemon};
 use serde_json::Value;
 
 use super::site::{
-    CACHE_BYTES, DURABLE_WRITER, HTTP_ADDRESS, LASTING_NODES, SCHEDULED_SNAPSHOTS, Site, read,
+    DEFERRED, DURABLE, DURABLE_WRITER, HTTP_ADDRESS, LASTING_NODES, SCHEDULED_SNAPSHOTS,
 };
 use crate::cluster::{HEAL_LIMIT, until};
+use crate::deployment::image::Image;
+use crate::deployment::ledger::Damage;
+use crate::deployment::{CACHE_BYTES, CACHE_DIRECTORY, Deployment};
 use crate::disk;
-use crate::features::image::Image;
 
 /// What [`Services::check`] covers.
 pub(super) const NAMES: [&str; 5] = ["watch", "mirror", "metrics", "schedule", "disk-cache"];
@@ -35,10 +36,10 @@ pub(super) struct Services {
 
 impl Services {
     /// The mirror and the watcher follow the durable volume. A second reader would keep the other from deferring.
-    pub(super) fn start(site: &Site) -> Result<Self> {
-        let (driver, volume) = (&site.cluster.driver, Metadata::Durable.name());
+    pub(super) fn start(site: &Deployment) -> Result<Self> {
+        let (driver, volume) = (&site.cluster.driver, DURABLE);
         let start = |arguments: &[&str]| {
-            let log = site.home().join(format!("{}.log", arguments[0]));
+            let log = site.plan.home.join(format!("{}.log", arguments[0]));
             Daemon::start(arguments[0], &mut driver.command(arguments), &log)
         };
         let (target, state) = (site.file(MIRROR_TARGET), site.file(MIRROR_STATE));
@@ -64,17 +65,17 @@ impl Services {
         until("the watcher has started", || {
             Ok(services.watcher.output().contains("watching volume"))
         })?;
-        check_mirror(site, &read(site.point(DURABLE_WRITER))?)?;
+        check_mirror(site, &site.check_mount(DURABLE_WRITER)?)?;
         Ok(services)
     }
 
     /// `durable` is the content of that volume. No writer may be running.
-    pub(super) fn check(&mut self, site: &Site, durable: &Image) -> Result<()> {
+    pub(super) fn check(&mut self, site: &Deployment, durable: &Image) -> Result<()> {
         self.check_watcher(site)?;
         check_mirror(site, durable).with_context(|| self.mirror.output())?;
         self.check_metrics(site)?;
         self.check_schedule(site)?;
-        let cached = disk::allocated_bytes(Path::new(&site.file("cache")), "")?;
+        let cached = disk::allocated_bytes(Path::new(&site.file(CACHE_DIRECTORY)), "")?;
         // The limit does not count the filesystem's overhead.
         ensure!(
             (1 << 20..2 * CACHE_BYTES).contains(&cached),
@@ -84,7 +85,7 @@ impl Services {
         Ok(())
     }
 
-    fn check_watcher(&mut self, site: &Site) -> Result<()> {
+    fn check_watcher(&mut self, site: &Deployment) -> Result<()> {
         let name = format!("marker-{}", self.checks);
         let path = site.point(DURABLE_WRITER).join(&name);
         std::fs::create_dir(&path)?;
@@ -93,7 +94,7 @@ impl Services {
         Ok(std::fs::remove_dir(&path)?)
     }
 
-    fn fetch(&self, site: &Site, node: usize, path: &str) -> Result<String> {
+    fn fetch(&self, site: &Deployment, node: usize, path: &str) -> Result<String> {
         let machine = site.cluster.machine(node);
         let mut curl = site.cluster.network().command(machine, Path::new("curl"));
         curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*"])
@@ -103,11 +104,11 @@ impl Services {
     }
 
     /// A node's `/metrics`.
-    pub(super) fn metrics(&self, site: &Site, node: usize) -> Result<String> {
+    pub(super) fn metrics(&self, site: &Deployment, node: usize) -> Result<String> {
         self.fetch(site, node, "/metrics")
     }
 
-    fn check_metrics(&self, site: &Site) -> Result<()> {
+    fn check_metrics(&self, site: &Deployment) -> Result<()> {
         for node in 0..LASTING_NODES {
             self.fetch(site, node, "/api/status")?;
             until("the metrics include the mounts", || {
@@ -118,8 +119,8 @@ impl Services {
         Ok(())
     }
 
-    fn check_schedule(&mut self, site: &Site) -> Result<()> {
-        let list = ["snapshot", "list", Metadata::Deferred.name()];
+    fn check_schedule(&mut self, site: &Deployment) -> Result<()> {
+        let list = ["snapshot", "list", DEFERRED];
         until(
             "the schedule has taken a snapshot and removed the old ones",
             || {
@@ -144,11 +145,12 @@ impl Services {
     }
 }
 
-fn check_mirror(site: &Site, expected: &Image) -> Result<()> {
+fn check_mirror(site: &Deployment, expected: &Image) -> Result<()> {
     let target = site.file(MIRROR_TARGET);
     // A read fails if the mirror replaces a file meanwhile.
     until("the mirror's target equals the volume", || {
-        Ok(read(Path::new(&target)).is_ok_and(|image| image == *expected))
+        let image = site.read_directory(Path::new(&target), Damage::Nothing);
+        Ok(image.is_ok_and(|image| image == *expected))
     })?;
     // The trash would keep every deleted file for a week.
     for entry in std::fs::read_dir(Path::new(&target).join(".polyfs-mirror"))? {

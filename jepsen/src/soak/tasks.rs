@@ -4,13 +4,11 @@ use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
-use parking_lot::Mutex;
 use polyfs_processes::cluster::Host;
 use polyfs_processes::metadata::Metadata;
 use polyfs_processes::{self as processes, Echo};
@@ -20,20 +18,20 @@ use rand_chacha::ChaCha8Rng;
 use super::activity::Activity;
 use super::pools;
 use super::site::{
-    AMPLE_QUOTA, COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, DURABLE_WRITER, IDLE_MOUNT,
-    SharedLedger, Site, VOLUMES, check, none, read,
+    COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, DURABLE, DURABLE_WRITER, IDLE_MOUNT, VOLUMES,
+    cold_writer, none,
 };
 use crate::client::Cache;
 use crate::cluster::{HEAL_LIMIT, until};
-use crate::features::image::{BLOCK_BYTES, Image};
-use crate::features::ledger::{self, Damage, Ledger};
+use crate::deployment::Deployment;
+use crate::deployment::image::BLOCK_BYTES;
+use crate::deployment::ledger::{self, Damage};
 use crate::log::Log;
 use crate::nemesis::admin;
 use crate::seats::Seat;
 use crate::verdict;
 use crate::workloads::mix::MIX;
 
-const DURABLE: &str = Metadata::Durable.name();
 /// The local directory of the backups.
 pub(super) const REPOSITORY: &str = "backups";
 const MIX_SPAN: Duration = Duration::from_secs(6);
@@ -46,7 +44,7 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("split", split).once(),
     Activity::new("mix", mix),
     Activity::new("locks", contend_for_locks),
-    Activity::new("quota", exhaust_quota),
+    Activity::new("quota", |site, _| site.exhaust_quota(DURABLE)),
     Activity::new("token", revoke_token),
     Activity::new("snapshot", snapshot),
     Activity::new("clone-restore", clone_and_restore),
@@ -59,12 +57,12 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("dormant", wake_dormant_mount).without_load(),
 ];
 
-fn any_volume(random: &mut ChaCha8Rng) -> Metadata {
+fn any_volume(random: &mut ChaCha8Rng) -> &'static str {
     VOLUMES[random.random_range(0..VOLUMES.len())]
 }
 
 /// Regions never merge.
-fn split(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn split(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     let driver = &site.cluster.driver;
     let before = admin::regions(driver)?;
     driver.set("region_size", "4MiB")?;
@@ -73,7 +71,7 @@ fn split(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// Two mounts make calls of every kind in one directory. Their history must be linearizable.
-fn mix(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn mix(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let (log, seed) = (Log::new(), random.random());
     let seats = [DURABLE_WRITER, CRASHING_WRITER].map(|mount| {
         let directory = site.point(mount).join("mix");
@@ -103,7 +101,7 @@ fn mix(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// Two mounts wait for a lock in turn, and raise a counter under it.
-fn contend_for_locks(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn contend_for_locks(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     let paths = [DURABLE_WRITER, CRASHING_WRITER].map(|mount| site.point(mount).join("counter"));
     for lock in [lock_with_flock, lock_with_fcntl] {
         std::fs::write(&paths[0], 0_u64.to_le_bytes())?;
@@ -148,15 +146,7 @@ fn raise_counter(path: &Path, lock: fn(&File) -> Result<()>) -> Result<()> {
     Ok(())
 }
 
-fn exhaust_quota(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
-    site.admin(&["volume", "set", DURABLE, "--size", "8KiB"])?;
-    until("the quota refuses writes", || {
-        Ok(site.ledger(Metadata::Durable).lock().quota_errors > 2)
-    })?;
-    site.admin(&["volume", "set", DURABLE, "--size", AMPLE_QUOTA])
-}
-
-fn revoke_token(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn revoke_token(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     let id = site.create_token(DURABLE, "revoked")?;
     let mount = site.mount_temporarily(&["--token-file", &site.file("revoked")])?;
     let path = mount.point.join("by-token");
@@ -171,84 +161,47 @@ fn revoke_token(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command that captures a volume at one instant. What `read_copy` returns must be the content of that instant.
-fn capture(
-    site: &Site,
-    volume: Metadata,
-    command: &[&str],
-    read_copy: &dyn Fn() -> Result<Image>,
-) -> Result<Image> {
-    let from = site.log.now();
-    site.admin(command)?;
-    let during = from..site.log.now();
-    let image = read_copy()?;
-    check(site.ledger(volume), &image, during)
-        .with_context(|| format!("the result of polyfs {}", command.join(" ")))?;
-    Ok(image)
-}
-
-fn snapshot(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn snapshot(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let volume = any_volume(random);
-    let name = volume.name();
-    capture(
-        site,
-        volume,
-        &["snapshot", "create", name, "manual"],
-        &|| site.read_mounted(&["--volume", name, "--snapshot=manual"]),
-    )?;
-    site.admin(&["snapshot", "remove", name, "manual"])
+    let name = site.snapshot(volume)?;
+    site.check_new_snapshots()?;
+    site.remove_snapshot(volume, &name)
 }
 
 /// Clones a volume, changes the clone, and restores it to its first state.
-fn clone_and_restore(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
-    let volume = any_volume(random);
-    let read_clone = || site.read_mounted(&["--volume=clone"]);
-    let first = capture(
-        site,
-        volume,
-        &["volume", "clone", volume.name(), "clone"],
-        &read_clone,
-    )?;
-    site.admin(&["snapshot", "create", "clone", "first"])?;
-    let ledger = Arc::new(Mutex::new(Ledger::inheriting(&first)));
-    let mount = site.mount_temporarily(&["--volume=clone"])?;
-    site.write_some(&mount.point, volume, &ledger, random)?;
-    mount.stop()?;
-    let reply = site
-        .cluster
-        .admin(&["snapshot", "restore", "clone", "first"])?;
-    let previous = reply["previous"]
-        .as_str()
-        .context("no previous volume is named")?;
-    none(ledger::changes(&first, &read_clone()?, Damage::Nothing)).context("the restored clone")?;
-    let (changed, now) = (site.read_mounted(&["--volume", previous])?, site.log.now());
-    check(&ledger, &changed, now..now).context("the changed clone")?;
-    site.admin(&["volume", "remove", "clone", "--now"])?;
-    site.admin(&["volume", "remove", previous, "--now"])
+fn clone_and_restore(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
+    let (volume, clone) = (any_volume(random), "clone");
+    let command = ["volume", "clone", volume, clone];
+    let first = site.capture(volume, &command, || site.read(clone, Damage::Nothing))?;
+    site.track_clone(volume, clone, &first);
+    let snapshot = site.snapshot(clone)?;
+    site.check_new_snapshots()?;
+    site.write_some(clone, random)?.stop()?;
+    let previous = site.restore(clone, &snapshot)?;
+    let changes = ledger::changes(&first, &site.check_volume(clone)?, Damage::Nothing);
+    site.report("the restored clone", changes);
+    site.check_volume(&previous)?;
+    site.remove_volume(clone)?;
+    site.remove_volume(&previous)
 }
 
-fn export_and_import(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
+fn export_and_import(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let (volume, archive) = (any_volume(random), site.file("export.tar"));
-    capture(
-        site,
-        volume,
-        &["volume", "export", volume.name(), &archive],
-        &|| {
-            site.admin(&["volume", "import", "imported", &archive])?;
-            site.read_mounted(&["--volume=imported"])
-        },
-    )?;
+    site.capture(volume, &["volume", "export", volume, &archive], || {
+        site.admin(&["volume", "import", "imported", &archive])?;
+        site.read("imported", Damage::Nothing)
+    })?;
     std::fs::remove_file(&archive)?;
-    site.admin(&["volume", "remove", "imported", "--now"])
+    site.remove_volume("imported")
 }
 
 /// Makes an incremental backup, prunes all but two, and restores the new one.
-fn back_up(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+fn back_up(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     let (target, restored) = (site.file(REPOSITORY), site.file("restored"));
     let passphrase = site.save_private("passphrase", "the passphrase of a soak")?;
     let key = format!("--passphrase-file={passphrase}");
     let create = ["backup", "create", DURABLE, &target, &key];
-    capture(site, Metadata::Durable, &create, &|| {
+    site.capture(DURABLE, &create, || {
         site.admin(&[
             "backup",
             "prune",
@@ -258,14 +211,14 @@ fn back_up(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
             "--grace=0",
         ])?;
         site.admin(&["backup", "restore", &target, &key, "--to-dir", &restored])?;
-        read(Path::new(&restored))
+        site.read_directory(Path::new(&restored), Damage::Nothing)
     })?;
     Ok(std::fs::remove_dir_all(&restored)?)
 }
 
 /// Replaces one cold file and writes into another, then waits until that much data is sealed again.
-fn seal(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
-    let mut writer = site.cold_writer(DURABLE_WRITER);
+fn seal(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
+    let mut writer = cold_writer(site);
     let paths = writer.ledger.lock().paths_in(&writer.directory);
     let block = random.random_range(0..COLD_FILE_BLOCKS);
     writer.remove(&paths[0])?;
@@ -282,14 +235,13 @@ fn seal(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// An exclusive volume refuses a second writer, and passes to a successor when its mount is killed.
-fn take_over(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
-    site.admin(&["volume", "create", "exclusive", "--exclusive"])?;
-    let (holder, ledger) = (
-        site.mount_temporarily(&["--volume=exclusive"])?,
-        SharedLedger::default(),
+fn take_over(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
+    site.create_volume("exclusive", Metadata::Deferred, &["--exclusive"])?;
+    let holder = site.write_some("exclusive", random)?;
+    let (host, point) = (
+        Host::Client(CRASHING_WRITER),
+        site.plan.home.join("refused"),
     );
-    site.write_some(&holder.point, Metadata::Deferred, &ledger, random)?;
-    let (host, point) = (Host::Client(DURABLE_WRITER), site.home().join("refused"));
     std::fs::create_dir_all(&point)?;
     let mut second = (site.cluster.driver).mount_command(host, &point, &["--volume=exclusive"]);
     let second = processes::run(&mut second, HEAL_LIMIT, Echo::Hide)?;
@@ -299,19 +251,14 @@ fn take_over(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
         second.tail()
     );
     holder.kill()?;
-    let image = site.read_mounted(&["--volume=exclusive"])?;
-    let now = site.log.now();
-    check(&ledger, &image, now..now).context("the successor")?;
-    site.admin(&["volume", "remove", "exclusive", "--now"])
+    site.check_volume("exclusive").context("the successor")?;
+    site.remove_volume("exclusive")
 }
 
 /// The idle mount reads a file, becomes dormant, and must then see a change of that file. Only its traffic shows dormancy.
 /// Under load it would be asked about every deleted file, which hides the difference.
-fn wake_dormant_mount(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
-    let (reader, mut writer) = (
-        site.cold_writer(IDLE_MOUNT),
-        site.cold_writer(DURABLE_WRITER),
-    );
+fn wake_dormant_mount(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
+    let (reader, mut writer) = (site.writer(IDLE_MOUNT), cold_writer(site));
     let path = writer.ledger.lock().paths_in(&writer.directory).remove(0);
     let (network, machine) = (
         site.cluster.network(),

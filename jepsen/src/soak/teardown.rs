@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use polyfs_processes::metadata::Metadata;
 
 use super::probes::{gauge, listed, node_file_bytes};
 use super::samples::MIB;
 use super::services::Services;
-use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, Site, VOLUMES};
+use super::site::{DEFERRED, DEFERRED_WRITER, DURABLE, DURABLE_WRITER, MOUNTS, NODES, VOLUMES};
 use super::tasks::REPOSITORY;
 use crate::cluster::{HEAL_LIMIT, until};
+use crate::deployment::Deployment;
 
 /// The deleted data that a node's log may keep in use.
 const PINNED_BYTES_MAX: u64 = 16 * MIB;
@@ -19,7 +19,7 @@ const USED_BYTES_MAX: u64 = MIB;
 /// What their data files may keep: 2 MiB each for the next write, and runs that are too short to punch.
 const DATA_FILE_BYTES_MAX: u64 = NODES as u64 * 8 * MIB;
 
-pub(super) fn run(site: &mut Site, services: &Services) -> Result<()> {
+pub(super) fn run(site: &mut Deployment, services: &Services) -> Result<()> {
     site.cluster.driver.fsck()?;
     site.cluster.driver.ask(&["scrub"], HEAL_LIMIT)?;
     remove_snapshots(site)?;
@@ -35,7 +35,7 @@ pub(super) fn run(site: &mut Site, services: &Services) -> Result<()> {
     site.cluster.driver.fsck()?;
     (0..MOUNTS.len()).try_for_each(|mount| site.cluster.unmount(mount))?;
     for volume in VOLUMES {
-        site.admin(&["volume", "remove", volume.name(), "--now"])?;
+        site.remove_volume(volume)?;
     }
     until("only the default volume remains", || {
         Ok(listed(site, &["volume", "list", "--all"])? == 1)
@@ -44,19 +44,19 @@ pub(super) fn run(site: &mut Site, services: &Services) -> Result<()> {
 }
 
 /// Removes those of the schedule and the backups. Any other has leaked.
-fn remove_snapshots(site: &Site) -> Result<()> {
-    let (repository, deferred) = (site.file(REPOSITORY), Metadata::Deferred.name());
+fn remove_snapshots(site: &Deployment) -> Result<()> {
+    let repository = site.file(REPOSITORY);
     if Path::new(&repository).exists() {
-        site.admin(&["backup", "forget", Metadata::Durable.name(), &repository])?;
+        site.admin(&["backup", "forget", DURABLE, &repository])?;
     }
-    site.admin(&["snapshot", "schedule", deferred, "none"])?;
+    site.admin(&["snapshot", "schedule", DEFERRED, "none"])?;
     let mut remaining = serde_json::Value::Null;
     until("no snapshot remains", || {
         remaining = site.cluster.query(&["snapshot", "list"])?;
         let snapshots = remaining.as_array().context("snapshots are not listed")?;
         let names = snapshots.iter().filter_map(|it| it["name"].as_str());
         for name in names.filter(|name| name.starts_with("auto-")) {
-            site.admin(&["snapshot", "remove", deferred, name])?;
+            site.admin(&["snapshot", "remove", DEFERRED, name])?;
         }
         Ok(snapshots.is_empty())
     })
@@ -74,7 +74,7 @@ struct Space {
 }
 
 impl Space {
-    fn measure(site: &Site, services: &Services) -> Result<Self> {
+    fn measure(site: &Deployment, services: &Services) -> Result<Self> {
         let mut space = Self {
             data_files: node_file_bytes(site, "data-")?,
             ..Self::default()
@@ -97,7 +97,7 @@ impl Space {
     }
 }
 
-fn await_space(site: &Site, services: &Services) -> Result<()> {
+fn await_space(site: &Deployment, services: &Services) -> Result<()> {
     let driver = &site.cluster.driver;
     driver.reach("the shards are deleted", HEAL_LIMIT, |status| {
         status.health == "ok" && status.nodes.iter().all(|node| node.shards == 0)
