@@ -27,6 +27,8 @@ pub(crate) const BUSY: &[&str] = &[
     "cluster-contended",
     "kernel-page-cache",
     "kernel-coherence",
+    "kernel-cache-races",
+    "kernel-hidden-callers",
     "fault-kill",
     "kubernetes-single",
     "live-postgres",

@@ -4,12 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use polyfs_processes::mount::{START_LIMIT, STOP_LIMIT};
+use polyfs_processes::{self as process, Daemon};
 
 use super::cluster::Cluster;
 use super::{Context, Measurement, Requires, TestCase};
 
 const PACKAGES: &[&str] = &["fuse3", "python3"];
 const SCRIPT_LIMIT: Duration = Duration::from_secs(240);
+const RACES_SCRIPT: &str = "cache_races.py";
 
 pub(super) const PAGE_CACHE: TestCase = TestCase {
     id: "kernel-page-cache",
@@ -18,6 +22,24 @@ pub(super) const PAGE_CACHE: TestCase = TestCase {
     packages: PACKAGES,
     limit: Duration::from_secs(300),
     run: page_cache,
+};
+
+pub(super) const CACHE_RACES: TestCase = TestCase {
+    id: "kernel-cache-races",
+    title: "copies, direct reads, truncations and appends lose nothing beside other calls",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: cache_races,
+};
+
+pub(super) const HIDDEN_CALLERS: TestCase = TestCase {
+    id: "kernel-hidden-callers",
+    title: "the same races lose nothing if the callers are outside the mount's PID namespace",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: hidden_callers,
 };
 
 pub(super) const OWN_WRITES: TestCase = TestCase {
@@ -80,6 +102,36 @@ fn page_cache(context: &Context) -> Result<Measurement> {
     let figure = run_script(context, "page-cache.py", &[&one.point, &two.point])?;
     one.stop()?;
     two.stop()?;
+    Ok(figure)
+}
+
+fn cache_races(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let figure = run_script(context, RACES_SCRIPT, &[&one.point, &two.point])?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn hidden_callers(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (point, other) = (context.directory("m1")?, cluster.mount("m2")?);
+    let mut command = process::command("unshare");
+    command.args(["--pid", "--kill-child", "--mount-proc"]);
+    command.arg(&context.binary).arg("mount").arg(&point);
+    command.args(["--waypoint", &cluster.waypoint]);
+    let log = context.scratch.join("hidden-mount.log");
+    let mut hidden = Daemon::start("polyfs mount", &mut command, &log)?;
+    hidden.wait_line("mounted", START_LIMIT)?;
+    // Only the new mount namespace has the mount.
+    let point = format!("/proc/{}/root{}", hidden.id(), point.display());
+    let arguments = [Path::new(&point), &other.point, Path::new("--hidden")];
+    let figure = run_script(context, RACES_SCRIPT, &arguments)?;
+    // unshare ignores SIGTERM.
+    hidden.signal(Signal::SIGKILL)?;
+    hidden.wait(STOP_LIMIT)?;
+    other.stop()?;
     Ok(figure)
 }
 

@@ -300,6 +300,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &controller::LARGE,
     &outage::QUORUM_LONG,
     &kernel::HOST_SYNC_LIMITS,
+    &kernel::CACHE_RACES,
+    &kernel::HIDDEN_CALLERS,
     &scripted::OUTAGE_BOUNDS,
     &elastic::LARGE,
     &scale::REGIONS,
