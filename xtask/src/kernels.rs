@@ -1,4 +1,4 @@
-//! `cargo xtask nightly kernels`: the mount tests on old Debian kernels, under QEMU.
+//! `cargo xtask nightly kernels`: the mount tests on Debian's kernels, under QEMU.
 //!
 //! Owns the list of kernels and the verdict. The scripts in `kernels/` fetch a kernel, boot it and run the tests.
 
@@ -18,8 +18,18 @@ struct Kernel {
     optional: bool,
 }
 
-/// Newest first.
-const KERNELS: [Kernel; 2] = [
+/// Newest first. Linux 6.17 and later zero the end of a file's last page at write-back.
+const KERNELS: [Kernel; 4] = [
+    Kernel {
+        version: "newest",
+        suite: "sid",
+        optional: false,
+    },
+    Kernel {
+        version: "6.12",
+        suite: "trixie",
+        optional: false,
+    },
     Kernel {
         version: "6.1",
         suite: "bookworm",
@@ -39,6 +49,7 @@ const PACKAGES: &[&str] = &[
     "fuse3",
     "python3",
     "qemu-system-x86",
+    "xz-utils",
 ];
 const STEP_LIMIT: Duration = Duration::from_secs(3600);
 /// The exit code of fetch.sh when the mirror lacks the kernel.
@@ -51,7 +62,7 @@ pub(crate) struct Options {
     /// Boot only this kernel
     #[arg(long, value_name = "VERSION", value_parser = KERNELS.map(|kernel| kernel.version))]
     pub(crate) kernel: Option<String>,
-    /// Run only these test scripts, such as page-cache or exercise
+    /// Run only these test scripts, such as page-cache, exercise, user-exercise or hidden-cache_races
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) tests: Vec<String>,
 }
@@ -81,7 +92,7 @@ pub(crate) fn test(
     let exerciser = jepsen::build(&workspace.root, &workspace.target)?;
     ensure!(
         boot(&scripts, &root, binary, &exerciser, tests)?,
-        "mount tests failed on Linux {version}"
+        "mount tests failed on the kernel `{version}`"
     );
     Ok(true)
 }
@@ -98,7 +109,7 @@ fn fetch(scripts: &Path, kernel: &Kernel) -> Result<Option<PathBuf>> {
     if kernel.optional && finished.status.and_then(|status| status.code()) == Some(UNAVAILABLE) {
         return Ok(None);
     }
-    ensure!(finished.success(), "cannot fetch Linux {}", kernel.version);
+    ensure!(finished.success(), "cannot fetch the kernel `{}`", kernel.version);
     Ok(Some(directory.join("root")))
 }
 

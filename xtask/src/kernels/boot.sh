@@ -1,7 +1,7 @@
 #!/bin/bash
 # Usage: boot.sh KERNEL_ROOT BINARY POLYFS_JEPSEN WORK_DIRECTORY [TEST...]
 # Starts a node, boots the kernel under QEMU and runs guest.sh. The guest uses the host's /usr, read-only.
-# POLYFS_EXERCISE_OPTIONS has further options for the test `exercise`, such as "--seconds 30 --seed 7".
+# POLYFS_EXERCISE_OPTIONS has further options for the exerciser, such as "--seconds 30 --seed 7".
 set -euo pipefail
 # Namespaces keep the guest off the real network, and end the node with this script.
 [ $$ = 1 ] || exec unshare --net --pid --mount-proc --kill-child bash "$0" "$@"
@@ -24,8 +24,7 @@ strip -o "$initramfs/polyfs" "$binary"
 strip -o "$initramfs/polyfs-jepsen" "$jepsen"
 echo "${POLYFS_EXERCISE_OPTIONS:-}" >"$initramfs/exercise-options"
 cp -a /etc/alternatives /etc/ld.so.cache "$initramfs/etc"
-find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|loop|autofs4)\.ko' \
-  -exec cp -t "$initramfs/modules" {} +
+cp "$kernel"/*.ko "$initramfs/modules"
 cd "$initramfs"
 ln -s usr/{bin,lib,lib64,sbin} .
 find . | ./busybox cpio -o -H newc >../initramfs.cpio
@@ -34,6 +33,6 @@ accelerator=tcg
 [ -w /dev/kvm ] && accelerator=kvm
 qemu-system-x86_64 -accel "${POLYFS_QEMU_ACCEL:-$accelerator}" -cpu Westmere -smp $(($(nproc) > 2 ? 2 : 1)) -m 1536 \
   -nodefaults -nic user,model=virtio-net-pci,ipv6=off -display none -serial stdio -no-reboot \
-  -kernel "$kernel"/boot/vmlinuz-* -initrd ../initramfs.cpio \
+  -kernel "$kernel/vmlinuz" -initrd ../initramfs.cpio \
   -append "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests -- $host:7790 $*" \
   -virtfs local,path=/usr,mount_tag=usr,security_model=none,readonly=on </dev/null

@@ -4,7 +4,10 @@
 # mirror and leaves the host's package lists alone. Exits with 3 if the mirror does not have the kernel.
 set -euo pipefail
 suite=$1
-compgen -G "$2/root/lib/modules/*/kernel/drivers/block" >/dev/null && exit 0
+# The kernel of sid changes about weekly.
+age=()
+[ "$suite" != sid ] || age=(-mtime -7)
+[ -z "$(find "$2/root/packages" "${age[@]}" 2>/dev/null)" ] || exit 0
 rm -rf "$2/root"
 mkdir -p "$2/apt/lists/partial"
 cd "$2/apt"
@@ -24,11 +27,22 @@ fetch() {
   exit 1
 }
 fetch update
-package=$(apt-cache "${apt[@]}" depends linux-image-amd64 | awk '/Depends: linux-image/ { print $2 }')
-fetch download "$package"
+parts_of() {
+  apt-cache "${apt[@]}" depends "$1" | awk '/Depends: linux-(image|binary|modules)-/ { print $2 }'
+}
+# Newer suites have the kernel and its modules in packages of their own.
+image=$(parts_of linux-image-amd64)
+mapfile -t packages < <(echo "$image" && parts_of "$image")
+fetch download "${packages[@]}"
 
-mkdir root
-dpkg-deb --fsys-tarfile ./*.deb |
-  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9afn]*' \
-    '*/virtio_net.ko' '*failover.ko' '*/block/loop.ko'
+mkdir root unpacked
+for package in ./*.deb; do
+  dpkg-deb --extract "$package" unpacked
+done
+find unpacked -type f -name 'vmlinuz*' -exec mv {} root/vmlinuz \;
+[ -s root/vmlinuz ]
+find unpacked -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|loop|autofs4)\.ko(\.xz)?' \
+  -exec mv -t root {} +
+find root -name '*.xz' -exec unxz {} +
+printf '%s\n' "${packages[@]}" >root/packages
 mv root ..

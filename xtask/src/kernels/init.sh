@@ -13,6 +13,10 @@ for module in virtio_ring virtio virtio_ring virtio_pci_modern_dev virtio_pci_le
   failover net_failover virtio_net netfs fscache 9pnet 9pnet_virtio 9p fuse loop autofs4; do
   /busybox insmod "/modules/$module.ko" 2>/dev/null
 done
+# What fusermount3 needs to mount for a user.
+/busybox chmod 666 /dev/fuse
+/busybox ln -s /proc/self/mounts /etc/mtab
+printf 'root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n' >/etc/passwd
 # The fixed addresses of QEMU's user network.
 /busybox ip link set eth0 up
 /busybox ip address add 10.0.2.15/24 dev eth0

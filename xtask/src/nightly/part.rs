@@ -45,7 +45,7 @@ pub(super) enum Part {
     Soak,
     /// 30 minutes of every kind of file access through three mounts
     Exerciser,
-    /// The mount tests and the exerciser on Debian's Linux 6.1 and 5.10, under QEMU
+    /// The mount tests and the exerciser on Debian's newest Linux, 6.12, 6.1 and 5.10, under QEMU
     Kernels,
     /// The arm64 build under QEMU: the format fixtures, a mixed cluster, and the mount tests with 16 KiB pages
     Arm64,
@@ -104,7 +104,7 @@ impl Part {
             Self::Jepsen => minutes(70, |it| fault_matrix::open(it, Durable)),
             Self::Soak => minutes(60, soak::open),
             Self::Exerciser => minutes(30, |it| Ok(exerciser::open(it))),
-            Self::Kernels => minutes(25, old_kernels),
+            Self::Kernels => minutes(35, debian_kernels),
             Self::Arm64 => minutes(15, emulated_arm64),
             Self::Upgrade => minutes(15, acceptance::upgrade),
             Self::Accept => minutes(100, |it| acceptance::open(it, Group::Long)),
@@ -179,7 +179,7 @@ fn guest_of(item: &str) -> &str {
     item.split_once(' ').map_or(item, |(guest, _)| guest)
 }
 
-fn old_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {
+fn debian_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {
     let command = |item: &str| format!("cargo xtask nightly kernels --kernel {item}");
     let suite = guests(
         setup,
