@@ -82,10 +82,19 @@ impl<'a> Access<'a> {
         self.path.with_extension(std::process::id().to_string())
     }
 
-    /// Prepares for copy_file_range and [`Kind::ReadIntoMap`].
+    /// Prepares for copy_file_range and [`Self::direct_source`].
     pub(super) fn create_sibling(&mut self) -> Result<()> {
         let sibling = open_or_create(&self.sibling_path())?;
         Ok(self.sibling.insert(sibling).set_len(BUFFER_BYTES as u64)?)
+    }
+
+    /// An O_DIRECT descriptor of another file, which starts with `data`.
+    pub(super) fn direct_source(&self, data: &[u8]) -> Result<File> {
+        let sibling = self.sibling.as_ref().expect("this mix creates it");
+        sibling.write_all_at(data, 0)?;
+        // A read of buffered data would be too quick to race with.
+        sibling.sync_data()?;
+        Ok(nix::fcntl::open(&self.sibling_path(), OFlag::O_DIRECT, Mode::empty())?.into())
     }
 
     /// The descriptor with these flags. It stays open until [`Self::close`], because any close releases POSIX locks.
@@ -221,10 +230,6 @@ impl<'a> Access<'a> {
         );
         if kind == Kind::MapStore {
             let mapping = self.mapping(flags)?;
-            let is_aligned = offset.is_multiple_of(PAGE) && data.len().is_multiple_of(PAGE);
-            if is_aligned && self.mix.has(Kind::ReadIntoMap) {
-                return self.read_into_mapping(&mapping, offset, data);
-            }
             let bounce = self.faults_may_fail.then_some(&self.memory);
             return self
                 .trace
@@ -258,18 +263,6 @@ impl<'a> Access<'a> {
                 }
             }
         })
-    }
-
-    /// The pages are clean until the read has completed, so the kernel would drop them without a write-back.
-    fn read_into_mapping(&self, mapping: &Mapping, offset: usize, data: &[u8]) -> Result<usize> {
-        let sibling = self.sibling.as_ref().expect("this mix creates it");
-        sibling.write_all_at(data, 0)?;
-        let source = nix::fcntl::open(&self.sibling_path(), OFlag::O_DIRECT, Mode::empty())?.into();
-        let range = offset..offset + data.len();
-        self.trace
-            .call(format_args!("{} {range:?}", Kind::ReadIntoMap), || {
-                mapping.read_from(&source, offset, data.len())
-            })
     }
 
     fn write_to(

@@ -96,7 +96,7 @@ pub(super) enum Kind {
     StoreDuringWrite,
     /// Race: another thread writes during a truncation or O_TRUNC
     WriteDuringTruncate,
-    /// Race: O_DIRECT reads fill the mapping, beside stat on the same mount
+    /// Race: an O_DIRECT read fills the mapping, while another thread calls stat
     ReadIntoMap,
     /// Race: the file is a log that is only appended to and emptied, so readers may not see zeros
     Copytruncate,
@@ -199,14 +199,10 @@ const RACES: &[&[Kind]] = &[
         Kind::Append,
         Kind::Read,
         Kind::BystanderRead,
+        Kind::NoFstat,
     ],
     // Another mount's recall must drop the pages, and the kernel does not report that a read has pinned them.
-    &[
-        Kind::ReadIntoMap,
-        Kind::OneMount,
-        Kind::MapStore,
-        Kind::BystanderStat,
-    ],
+    &[Kind::ReadIntoMap, Kind::OneMount],
 ];
 
 impl fmt::Display for Kind {
@@ -305,17 +301,17 @@ impl Mix {
             && !race.iter().any(|kind| excluded.contains(kind));
         if is_drawn && is_possible {
             self.kinds.extend(race);
-            if race.iter().any(|kind| BYSTANDERS.contains(kind)) {
-                self.bystanders = self.bystanders.max(2);
-            }
+        }
+        if self.has(Kind::Copytruncate) {
+            // A mapping shows zeros beyond the end.
+            self.remove(&[Kind::MapLoad, Kind::BystanderMap, Kind::Fallocate]);
+            (self.bystanders, self.pause_micros) = (3, 100);
+        } else if self.closes_after_turns() {
+            (self.bystanders, self.writers) = (0, self.writers.min(self.mounts));
         }
     }
 
     fn remove_inapplicable(&mut self) {
-        if self.has(Kind::Copytruncate) {
-            // A mapping shows zeros beyond the end.
-            self.remove(&[Kind::MapLoad, Kind::BystanderMap, Kind::Fallocate]);
-        }
         if self.first_of(BYSTANDERS).is_none() || self.bystanders == 0 {
             self.bystanders = 0;
             self.remove(BYSTANDERS);
@@ -390,6 +386,11 @@ impl Mix {
             _ => false,
         };
         self.has(Kind::NoFstat) && (asks_mount || self.mounts == 1)
+    }
+
+    /// Whether a mount has the file open only during its turns. Each store then comes from a mapping that it has not seen.
+    pub(super) fn closes_after_turns(&self) -> bool {
+        self.has(Kind::StoreDuringWrite) && self.has(Kind::Reopen)
     }
 
     pub(super) fn refuses(&self) -> bool {

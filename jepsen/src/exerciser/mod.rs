@@ -10,7 +10,7 @@
 //! | `round` | the processes of one seed, and its report |
 //! | `process` | the main loop of one such process |
 //! | `serial`, `ranges`, `append` | the phases: what writers do, and what readers may see |
-//! | `races` | two changes at once within a turn of `serial` |
+//! | `races` | two calls at once within a turn of `serial` |
 //! | `worker` | the state and the steps that all phases share |
 //! | `access`, `mapping`, `async_io` | the system calls |
 //! | `board`, `trace` | the counters and the log that the processes share |

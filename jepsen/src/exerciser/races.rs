@@ -1,5 +1,6 @@
-//! Two changes at once, by two threads of the writer that has the turn. The result must be that of one after the other.
+//! Two calls at once, by two threads of the writer that has the turn. The result must be that of one after the other.
 
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use anyhow::{Context as _, Result};
 use nix::fcntl::OFlag;
 use rand::RngExt as _;
 
-use super::mix::{Kind, READS, WRITES, pick};
+use super::mix::{Kind, MIB, PAGE, READS, WRITES, pick};
 use super::trace::Trace;
-use super::worker::{FILE_BYTES_MAX, Worker};
+use super::worker::{FILE_BYTES_MAX, Worker, align};
 use super::{content, rules};
 
 const STORE_BYTES_MAX: usize = 64;
@@ -37,13 +38,29 @@ fn race(
     })
 }
 
+/// Calls msync as the mix demands, and reads the range back.
+fn check_stored(worker: &mut Worker<'_>, range: &Range<usize>, data: &[u8]) -> Result<()> {
+    if !worker.mix.has(Kind::NoMsync) {
+        let mapping = worker.access.mapping(OFlag::O_RDWR)?;
+        let call = || mapping.sync(range);
+        worker.trace.call(format_args!("msync"), call)?;
+    }
+    let flags = worker.mode(OFlag::O_RDONLY);
+    let found = worker.access.read(Kind::Read, flags, range)?;
+    rules::length(range, found.len(), &(range.end..=range.end))?;
+    Ok(rules::equal(range.start, &found, data, &[])?)
+}
+
 /// Writes a range, while the bytes before it are stored to. `size` is not 0, and the kernel knows it.
 pub(super) fn store_during_write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
     let mut kind = worker.draw_kind(WRITES);
-    if matches!(kind, Kind::MapStore | Kind::SeekWrite) {
+    let mut drawn = worker.draw_range(size.min(FILE_BYTES_MAX));
+    if worker.mix.has(Kind::Large) && worker.chance(Kind::CopyWrite, 0.8) {
+        // PolyFS copies such a range between the nodes, and the kernel then discards its pages.
+        (kind, drawn.end) = (Kind::CopyWrite, drawn.end.max(drawn.start + MIB));
+    } else if matches!(kind, Kind::MapStore | Kind::SeekWrite) {
         kind = Kind::Write;
     }
-    let drawn = worker.draw_range(size.min(FILE_BYTES_MAX));
     let offset = drawn.start.max(1);
     let whole = offset.saturating_sub(STORE_BYTES_MAX)..offset + drawn.len();
     let flags = worker.draw_write_flags(kind, false, false);
@@ -64,16 +81,39 @@ pub(super) fn store_during_write(worker: &mut Worker<'_>, size: usize) -> Result
         },
     )?;
     // An earlier msync would save the store from a write that discards its page.
-    if !worker.mix.has(Kind::NoMsync) {
-        let call = || mapping.sync(&store);
-        worker.trace.call(format_args!("msync"), call)?;
-    }
-    let read = worker.mode(OFlag::O_RDONLY);
-    let found = worker.access.read(Kind::Read, read, &store)?;
-    rules::length(&store, found.len(), &(offset..=offset))
-        .and_then(|()| rules::equal(store.start, &found, stored, &[]))
-        .with_context(|| format!("store during {kind}"))?;
+    check_stored(worker, &store, stored).with_context(|| format!("store during {kind}"))?;
     worker.reference.write_all_at(&data, whole.start as u64)?;
+    worker.board.acknowledge_changes();
+    Ok(())
+}
+
+/// Fills mapped pages by an O_DIRECT read, while the file's attributes are requested. `size` is at least a page.
+///
+/// The pages are clean until the read has completed, so the kernel would drop them without a write-back.
+pub(super) fn read_into_mapping(worker: &mut Worker<'_>, size: usize) -> Result<()> {
+    let (path, drawn) = (worker.path, align(&worker.draw_range(size)));
+    let end = drawn.end.min(size / PAGE * PAGE);
+    let range = drawn.start.min(end - PAGE)..end;
+    let data = content::bytes(worker.board.begin_change(&range, size), &range);
+    let source = worker.access.direct_source(&data)?;
+    let mapping = worker.access.mapping(OFlag::O_RDWR)?;
+    // A write-back changes the mtime, and the kernel drops all pages when it learns of that.
+    worker.trace.call(format_args!("map-store, msync"), || {
+        mapping.store(range.start, &[!data[0]], None)?;
+        mapping.sync(&range)
+    })?;
+    race(
+        worker,
+        CALL_MICROS / 4,
+        |worker| {
+            let call = || mapping.read_from(&source, range.start, range.len());
+            let name = format_args!("{} {range:?}", Kind::ReadIntoMap);
+            worker.trace.call(name, call).map(drop)
+        },
+        |trace| trace.call(format_args!("stat"), || path.metadata().map(drop)),
+    )?;
+    check_stored(worker, &range, &data).context(Kind::ReadIntoMap)?;
+    worker.reference.write_all_at(&data, range.start as u64)?;
     worker.board.acknowledge_changes();
     Ok(())
 }

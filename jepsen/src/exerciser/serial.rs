@@ -73,7 +73,10 @@ impl Phase for Serial {
         set(worker, lock)?;
         take_turn(worker, lock)?;
         set(worker, Lock::Unlock)?;
-        worker.access.close(|flags| flags.contains(OFlag::O_TRUNC));
+        let closes_all = worker.mix.closes_after_turns();
+        worker
+            .access
+            .close(|flags| closes_all || flags.contains(OFlag::O_TRUNC));
         Ok(())
     }
 
@@ -145,7 +148,7 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
         } else if lock == Lock::Shared || worker.rng.random_bool(0.2) {
             worker.check_read(&Serial, READS, is_current(worker))?;
         } else if worker.mix.has(Kind::Copytruncate) {
-            append_or_empty(worker, size)?;
+            append_and_empty(worker, size)?;
         } else if worker.chance(Kind::WriteDuringTruncate, 0.5) {
             races::write_during_truncate(worker, size)?;
         } else if size > 0 && worker.chance(Kind::StoreDuringWrite, 0.6) {
@@ -153,6 +156,8 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
                 worker.check_size(&Serial, false)?;
             }
             races::store_during_write(worker, size)?;
+        } else if size >= PAGE && worker.chance(Kind::ReadIntoMap, 0.7) {
+            races::read_into_mapping(worker, size)?;
         } else if worker.chance(Kind::Truncate, 0.2) {
             let near = worker.draw_range(size.min(FILE_BYTES_MAX));
             let new_size = pick(&mut worker.rng, &[near.start, near.end, align(&near).start]);
@@ -166,12 +171,14 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
     Ok(())
 }
 
-fn append_or_empty(worker: &mut Worker<'_>, size: usize) -> Result<()> {
-    if size >= FILE_BYTES_MAX || (size > 0 && worker.rng.random()) {
-        truncate(worker, size, 0)
-    } else {
-        write(worker, size)
+/// An append drops the last page from the cache, so readers request it while the truncation runs.
+fn append_and_empty(worker: &mut Worker<'_>, size: usize) -> Result<()> {
+    write(worker, size)?;
+    let size = worker.board.changes[Serial.mark(worker.board)].size.get();
+    if size >= FILE_BYTES_MAX || worker.rng.random_bool(0.7) {
+        truncate(worker, size, 0)?;
     }
+    Ok(())
 }
 
 fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
@@ -195,8 +202,7 @@ fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
         };
         range = size + gap..size + gap + range.len();
     }
-    let reads_into_map = worker.chance(Kind::ReadIntoMap, 0.8);
-    if worker.mix.has(Kind::Aligned) || reads_into_map || worker.chance(Kind::Direct, 0.6) {
+    if worker.mix.has(Kind::Aligned) || worker.chance(Kind::Direct, 0.6) {
         range = align(&range);
     }
     if is_at_end {
