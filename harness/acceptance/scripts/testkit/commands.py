@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -130,5 +131,6 @@ def logs_on_failure(files: str, lines: int = 12) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        print(capture("bash", "-c", f"tail -n {lines} {files}", errors="replace").stdout, flush=True)
+        # The runner shows only the last lines. On the traceback's stream, the logs come before it.
+        print(capture("bash", "-c", f"tail -n {lines} {files}", errors="replace").stdout, file=sys.stderr)
         raise
