@@ -137,10 +137,9 @@ mod tests {
 
     /// Each letter is a snapshot's ID.
     fn list(ids: &str, max_entries: i32, token: &str) -> Result<(String, String)> {
-        let all = ids.chars().map(|id| {
-            let mut snapshot = SnapshotInfo::default();
-            snapshot.id = id.into();
-            snapshot
+        let all = ids.chars().map(|id| SnapshotInfo {
+            id: id.into(),
+            ..SnapshotInfo::default()
         });
         let request = ListSnapshotsRequest {
             max_entries,

@@ -135,11 +135,11 @@ async fn snapshots(id: Option<&str>, common: &CommonOptions) -> anyhow::Result<V
 }
 
 fn describe(id: String, source: &VolumeInfo, found: &Found) -> SnapshotInfo {
-    let mut row = SnapshotInfo::default();
-    row.id = id;
-    row.volume.clone_from(&source.record.name);
-    row.reference = format!("{}@{}", found.volume, found.snapshot.name);
-    row.created = found.snapshot.created.seconds;
-    row.size = source.record.quota.bytes;
-    row
+    SnapshotInfo {
+        id,
+        volume: source.record.name.clone(),
+        reference: format!("{}@{}", found.volume, found.snapshot.name),
+        created: found.snapshot.created.seconds,
+        size: source.record.quota.bytes,
+    }
 }

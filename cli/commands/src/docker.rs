@@ -10,6 +10,7 @@ mod survivors;
 
 use anyhow::{Context as _, bail};
 use polyfs_cli_support::output;
+use polyfs_command_line::data_options::HostStorage;
 use polyfs_command_line::docker_options::{Agent, DockerCommand};
 use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_connect::cluster::{ClusterAddress, reach};
@@ -17,6 +18,7 @@ use polyfs_docker::{agent, plugin, uninstall};
 use polyfs_schema::host::{HostReply, HostRequest};
 use polyfs_schema::level::Level;
 use polyfs_supervisor::agent::{mount_flags, node_flags};
+use polyfs_supervisor::disk_key::AgentKey;
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::{ClusterAccess, block_on};
@@ -99,30 +101,40 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
 }
 
 fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
-    let mut config = agent::Config::default();
-    config.socket = options.engine.docker_socket;
-    config.host_path = options.host_dir;
-    config.secret_file = credentials.secret_file.clone();
-    config.disks = options.storage.disks.directories();
-    config.waypoints = options.waypoint;
-    config.node_flags = node_flags(options.capacity, options.headroom, options.http);
-    config.node_flags.extend(crate::memory::node_flag());
-    config.node_flags.extend(crate::tags::node_flag());
-    config.node_flags.extend(
-        options
-            .storage
+    let disk_key = disk_key::of_agent();
+    let mut node_flags = node_flags(options.capacity, options.headroom, options.http);
+    node_flags.extend(storage_flags(
+        &options.storage,
+        disk_key.as_ref(),
+        plugin::HOST_DIR,
+    ));
+    let cache_size = disk_key::allowed_cache(options.cache_size);
+    agent::Config {
+        socket: options.engine.docker_socket,
+        host_path: options.host_dir,
+        secret_file: credentials.secret_file.clone(),
+        waypoints: options.waypoint,
+        disks: options.storage.disks.directories(),
+        node_flags,
+        mount_flags: mount_flags(options.timeout, cache_size, plugin::HOST_DIR),
+        disk_key,
+    }
+}
+
+/// The flags by which an agent passes its storage settings to the host's node.
+pub(crate) fn storage_flags(
+    storage: &HostStorage,
+    disk_key: Option<&AgentKey>,
+    host_dir: &str,
+) -> Vec<String> {
+    let mut flags = Vec::from_iter(crate::memory::node_flag());
+    flags.extend(crate::tags::node_flag());
+    flags.extend(
+        storage
             .database_dir
             .as_deref()
             .map(crate::data_disk::database_flag),
     );
-    config.disk_key = disk_key::of_agent();
-    config.node_flags.extend(
-        config
-            .disk_key
-            .iter()
-            .flat_map(|it| it.node_flags(plugin::HOST_DIR)),
-    );
-    let cache_size = disk_key::allowed_cache(options.cache_size);
-    config.mount_flags = mount_flags(options.timeout, cache_size, plugin::HOST_DIR);
-    config
+    flags.extend(disk_key.into_iter().flat_map(|it| it.node_flags(host_dir)));
+    flags
 }

@@ -9,7 +9,7 @@ use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
 use crate::disk_key;
-use crate::docker::{maintenance, recover, report};
+use crate::docker::{maintenance, recover, report, storage_flags};
 
 pub(crate) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
     match command {
@@ -39,33 +39,21 @@ fn local_host() -> anyhow::Result<LocalHost> {
 }
 
 fn config(options: Agent) -> agent::Config {
-    let mut config = agent::Config::default();
-    config.node_name = options.node_name;
-    config.node_ip = Some(options.node_ip);
-    config.kubelet_dir = options.kubelet_dir;
-    config.host_path = options.host_dir;
-    config.disks = options.storage.disks.directories();
-    config.waypoints = options.waypoint;
-    config.storage_labels = options.storage_nodes;
-    config.fails_over = options.failover;
-    config.node_flags = node_flags(options.capacity, options.headroom, options.http);
-    config.node_flags.extend(crate::memory::node_flag());
-    config.node_flags.extend(crate::tags::node_flag());
-    config.node_flags.extend(
-        options
-            .storage
-            .database_dir
-            .as_deref()
-            .map(crate::data_disk::database_flag),
-    );
-    config.disk_key = disk_key::of_agent();
-    config.node_flags.extend(
-        config
-            .disk_key
-            .iter()
-            .flat_map(|it| it.node_flags(HOST_DIR)),
-    );
+    let disk_key = disk_key::of_agent();
+    let mut node_flags = node_flags(options.capacity, options.headroom, options.http);
+    node_flags.extend(storage_flags(&options.storage, disk_key.as_ref(), HOST_DIR));
     let cache_size = disk_key::allowed_cache(options.cache_size);
-    config.mount_flags = mount_flags(options.timeout, cache_size, HOST_DIR);
-    config
+    agent::Config {
+        node_name: options.node_name,
+        node_ip: Some(options.node_ip),
+        kubelet_dir: options.kubelet_dir,
+        host_path: options.host_dir,
+        waypoints: options.waypoint,
+        disks: options.storage.disks.directories(),
+        storage_labels: options.storage_nodes,
+        node_flags,
+        mount_flags: mount_flags(options.timeout, cache_size, HOST_DIR),
+        disk_key,
+        fails_over: options.failover,
+    }
 }

@@ -13,9 +13,12 @@ use crate::cluster::ClusterAccess;
 pub fn report_loss(access: ClusterAccess, mount: MountName) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         access.await_level().await;
-        let mut report = HealthReport::default();
-        (report.id, report.mount, report.has_lost_writes) =
-            (access.runtime().random(), mount, true);
+        let report = HealthReport {
+            id: access.runtime().random(),
+            mount,
+            has_lost_writes: true,
+            ..HealthReport::default()
+        };
         mount_health::report_within(&access, report, LAST_REPORT_LIMIT).await
     })
 }

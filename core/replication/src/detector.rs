@@ -324,9 +324,11 @@ impl Detector {
     pub fn report(&mut self, now: Instant) -> PeerReport {
         let (last_sync, now) = (self.last_sync(now), self.clock.at(now));
         let timers = self.timers.longest(now);
-        let mut report = PeerReport::default();
-        report.fitness = self.condition.fitness;
-        report.disk_now = self.disk_wait(now).max(last_sync);
+        let mut report = PeerReport {
+            fitness: self.condition.fitness,
+            disk_now: self.disk_wait(now).max(last_sync),
+            ..PeerReport::default()
+        };
         report.disk = self.disk.longest(now).max(report.disk_now);
         // A node that has just started takes any round trip for its distance, but must not seem faster than its peers.
         let distance = self.links.shortest_round_trip(now) / (OUTLIER_RATIO - 1);

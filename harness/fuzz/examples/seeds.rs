@@ -80,13 +80,15 @@ fn write_messages() -> std::io::Result<()> {
         vitals: Vitals::default(),
         knows: 3,
     };
-    let mut extras = HeartbeatExtras::default();
-    extras.terms = Some([(ReplicaId(4), 5)].into());
-    extras.slow_uplink = Some(1 << 20);
-    extras.shortage = Some(SpaceShortage {
-        blocked: [ReplicaId(4)].into(),
-        limit_bytes: 1 << 30,
-    });
+    let extras = HeartbeatExtras {
+        terms: Some([(ReplicaId(4), 5)].into()),
+        slow_uplink: Some(1 << 20),
+        shortage: Some(SpaceShortage {
+            blocked: [ReplicaId(4)].into(),
+            limit_bytes: 1 << 30,
+        }),
+        ..HeartbeatExtras::default()
+    };
     let body = extras.into_call(heartbeat, Level::HEARTBEAT_EXTENSIONS);
     write(
         "messages",

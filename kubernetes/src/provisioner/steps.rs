@@ -238,12 +238,13 @@ fn create_request(claim: &Claim, class: &StorageClass) -> Result<CreateVolumeReq
         "a VolumeAttributesClass is not supported; give the options as parameters of the StorageClass"
     );
     let capability = |(_, mode)| VolumeCapability::filesystem(mode, &class.mount_options);
-    let mut request = CreateVolumeRequest::default();
-    request.name = plan::volume_name(claim);
-    request.capacity_range = Some(CapacityRange::at_least(requested_bytes(claim)?));
-    request.volume_capabilities = modes(claim).map(capability).collect();
-    request.parameters.clone_from(&class.parameters);
-    Ok(request)
+    Ok(CreateVolumeRequest {
+        name: plan::volume_name(claim),
+        capacity_range: Some(CapacityRange::at_least(requested_bytes(claim)?)),
+        volume_capabilities: modes(claim).map(capability).collect(),
+        parameters: class.parameters.clone(),
+        ..CreateVolumeRequest::default()
+    })
 }
 
 fn persistent_volume(claim: &Claim, class: &StorageClass) -> Value {

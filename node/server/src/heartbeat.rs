@@ -106,11 +106,12 @@ impl<R: Runtime> Heartbeats<R> {
 
     fn extras(&self) -> HeartbeatExtras {
         let uplink = self.context.links().uplink_rate();
-        let mut extras = HeartbeatExtras::default();
-        extras.slow_uplink = uplink.filter(|rate| *rate < FAST_RATE);
-        extras.shortage = self.shortage();
-        extras.condition = Some(self.context.detector().with(|it, _| it.condition()));
-        extras
+        HeartbeatExtras {
+            slow_uplink: uplink.filter(|rate| *rate < FAST_RATE),
+            shortage: self.shortage(),
+            condition: Some(self.context.detector().with(|it, _| it.condition())),
+            ..HeartbeatExtras::default()
+        }
     }
 
     /// The replicas that wait for disk space, if there are any.

@@ -400,11 +400,16 @@ impl Scheduler<'_> {
     }
 
     async fn prune(&mut self, volumes: Vec<String>) -> Outcome {
-        let mut retention = Retention::default();
-        retention.rules = self.options.keep.clone();
-        let mut options = PruneOptions::default();
-        (options.retention, options.volumes) = (Some(retention), volumes);
-        options.grace = self.options.grace.grace;
+        let retention = Retention {
+            rules: self.options.keep.clone(),
+            ..Retention::default()
+        };
+        let options = PruneOptions {
+            retention: Some(retention),
+            volumes,
+            grace: self.options.grace.grace,
+            ..PruneOptions::default()
+        };
         let repository = self.runner.connect().await?;
         let prune = move || polyfs_backup::prune(&repository, &options, now());
         let pruned = on_thread(&mut self.runner.signals, prune).await?;

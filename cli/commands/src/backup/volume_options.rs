@@ -33,10 +33,12 @@ pub(crate) async fn read(
     volume: &VolumeInfo,
 ) -> anyhow::Result<(VolumeOptions, Extras)> {
     let (id, root) = (&volume.id, volume.record.root);
-    let mut options = VolumeOptions::default();
-    options.quota = volume.record.quota;
-    options.schedule = (volume::schedule::list(access).await?.remove(id)).unwrap_or_default();
-    options.settings = (volume::settings(access).await?.remove(id)).unwrap_or_default();
+    let mut options = VolumeOptions {
+        quota: volume.record.quota,
+        schedule: (volume::schedule::list(access).await?.remove(id)).unwrap_or_default(),
+        settings: (volume::settings(access).await?.remove(id)).unwrap_or_default(),
+        ..VolumeOptions::default()
+    };
     let is_chosen = options.settings.has(Setting::SnapshotDir) && has_closed_snapshot_dirs(access);
     options.settings = options.settings.with(Setting::ChosenSnapshotDir, is_chosen);
     options.erasure_after = erasure::policies(access).await?.remove(id);

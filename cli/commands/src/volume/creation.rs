@@ -62,8 +62,10 @@ pub(super) async fn clone(
 ) -> Result<VolumeInfo, CloneError> {
     let source = volume::find_retained(access, &options.source.0).await?;
     let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
-    let mut overrides = Overrides::default();
-    overrides.quota = Some(options.limits.over(source.record.quota));
+    let mut overrides = Overrides {
+        quota: Some(options.limits.over(source.record.quota)),
+        ..Overrides::default()
+    };
     let choices = options.modes.choices(options.snapshots);
     (overrides.choices, overrides.timeout) = (choices.switches, choices.timeout);
     let flags = options.modes.policy(&options.policy);

@@ -328,9 +328,10 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
     }
 
     pub(super) fn into_status(self) -> PlacementStatus {
-        let mut status = PlacementStatus::default();
-        (status.tags, status.volumes) = (self.survey.state.tags.clone(), self.volumes);
-        status
+        PlacementStatus {
+            tags: self.survey.state.tags.clone(),
+            volumes: self.volumes,
+        }
     }
 }
 

@@ -34,8 +34,10 @@ pub fn entry(
     if known.any(|it| it.mount == *mount && age(it, now) < RESOLUTION) {
         return None;
     }
-    let mut loss = WriteLoss::default();
-    (loss.mount, loss.at) = (mount.clone(), now);
+    let loss = WriteLoss {
+        mount: mount.clone(),
+        at: now,
+    };
     Some(Entry::WritesLost(volume, loss))
 }
 
@@ -86,8 +88,10 @@ mod tests {
 
     /// Returns whether an entry was needed.
     fn report(state: &mut MasterState, time: i64, volume: u32, host: &str) -> bool {
-        let mut mount = MountName::default();
-        mount.host = host.into();
+        let mount = MountName {
+            host: host.into(),
+            ..MountName::default()
+        };
         let needed = entry(state, at(time), VolumeId(volume), &mount);
         needed.map(|entry| state.apply(entry)).is_some()
     }

@@ -391,8 +391,10 @@ impl Admin {
                 result => result,
             }
         };
-        let mut overrides = Overrides::default();
-        overrides.policy = policy;
+        let overrides = Overrides {
+            policy,
+            ..Overrides::default()
+        };
         let arguments = (
             source.into(),
             snapshot.map(Into::into),

@@ -36,10 +36,12 @@ pub(super) async fn respond<R: Runtime>(
             record(master, token, *report).await
         }
         MountHealthRequest::List => master.with_term(|term, now| {
-            let mut health = MountHealth::default();
-            health.problems = (term.controller).mount_problems(now.mono, &state, &term.mounts);
-            health.problems.truncate(LISTED_MAX);
-            health.losses = write_losses::list(&state, now.wall);
+            let mut problems = (term.controller).mount_problems(now.mono, &state, &term.mounts);
+            problems.truncate(LISTED_MAX);
+            let health = MountHealth {
+                problems,
+                losses: write_losses::list(&state, now.wall),
+            };
             MountHealthReply::Health(health)
         }),
     }

@@ -227,8 +227,11 @@ mod tests {
         time_ms: u64,
         options: &str,
     ) -> Vec<UnappliedCause> {
-        let mut new = Declared::default();
-        (new.source, new.time_ms) = (source, time_ms);
+        let mut new = Declared {
+            source,
+            time_ms,
+            ..Declared::default()
+        };
         for (key, value) in pairs(options) {
             new.options
                 .entry(key.into())

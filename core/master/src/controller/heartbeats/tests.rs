@@ -69,8 +69,10 @@ impl Pair {
             },
             knows: self.state.header.map_version,
         };
-        let mut extras = HeartbeatExtras::default();
-        extras.terms = Some(self.terms.clone());
+        let mut extras = HeartbeatExtras {
+            terms: Some(self.terms.clone()),
+            ..HeartbeatExtras::default()
+        };
         self.encoder.encode(to, level, &mut heartbeat, &mut extras);
         (heartbeat, extras)
     }

@@ -124,8 +124,10 @@ impl Master {
         let (state, now) = (self.versions.latest(), self.cluster.now);
         let encode = |(vitals, report): (Vitals, NodeReport)| {
             let term = |it: &ReplicaReport| (it.replica, self.cluster.groups[&it.group].term);
-            let mut extras = HeartbeatExtras::default();
-            extras.terms = Some(report.replicas.iter().map(term).collect());
+            let mut extras = HeartbeatExtras {
+                terms: Some(report.replicas.iter().map(term).collect()),
+                ..HeartbeatExtras::default()
+            };
             let (encoder, knows) = self.senders.get_mut(&report.node).expect("a node");
             let mut heartbeat = Heartbeat {
                 report,
