@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use polyfs_supervisor::mount_table::{MountEntry, MountTable};
+use polyfs_host::mount_table::{Mount, MountTable};
 
 use crate::capability::MOUNT_FLAGS;
 
@@ -70,7 +70,7 @@ impl Staged {
         ensure!(
             table
                 .containing(target)
-                .is_some_and(|entry| { entry.is_shared && entry.path != Path::new("/") }),
+                .is_some_and(|entry| { entry.shared.is_some() && entry.point != Path::new("/") }),
             "mounts at {} do not reach the host; give the driver that directory with bidirectional propagation",
             target.display()
         );
@@ -99,18 +99,15 @@ fn bind(source: &Path, target: &Path) -> Result<()> {
         .with_context(|| format!("cannot bind {} to {}", source.display(), target.display()))
 }
 
-pub(crate) fn flags_of(entry: &MountEntry) -> MsFlags {
-    let is_set = |(name, _): &(&str, MsFlags)| entry.options.iter().any(|option| option == name);
+pub(crate) fn flags_of(entry: &Mount) -> MsFlags {
+    let is_set = |(name, _): &(&str, MsFlags)| entry.options.contains_key(*name);
     let flags = MOUNT_FLAGS.into_iter().filter(is_set);
     flags.map(|(_, flag)| flag).collect()
 }
 
 /// Unmounts `target` and deletes the empty directory. It never touches the mount, which may be dead, or any file.
 pub(crate) fn unpublish(target: &Path) -> Result<()> {
-    while MountTable::read()?
-        .at(target)
-        .is_some_and(|it| it.is_polyfs)
-    {
+    while MountTable::read()?.at(target).is_some_and(Mount::is_polyfs) {
         umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)
             .with_context(|| format!("cannot unmount {}", target.display()))?;
     }

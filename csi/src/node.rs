@@ -9,9 +9,9 @@ use std::sync::Arc;
 use nix::mount::MsFlags;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
+use polyfs_host::mount_table::{Mount, MountTable};
 use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::mount_service;
-use polyfs_supervisor::mount_table::{MountEntry, MountTable};
 use polyfs_supervisor::mounts::{ActiveMount, Source};
 
 use crate::bind::{self, Staged};
@@ -101,7 +101,7 @@ impl Node {
 
     /// Fails while a workload that was abandoned has the mount. The new one may be its replacement.
     async fn check_neighbours(&self, mount: &ActiveMount) -> Result<()> {
-        let others = Vec::from_iter(users(&mount_table()?, mount).map(|it| it.path.clone()));
+        let others = Vec::from_iter(users(&mount_table()?, mount).map(|it| it.point.clone()));
         if others.is_empty() {
             return Ok(());
         }
@@ -110,20 +110,15 @@ impl Node {
     }
 
     /// Answers a repeated call. It needs no cluster, so that a restarted orchestrator finds its volumes during an outage.
-    async fn check_published(
-        &self,
-        entry: &MountEntry,
-        source: &Source,
-        access: &Access,
-    ) -> Result<()> {
-        let target = entry.path.display();
+    async fn check_published(&self, entry: &Mount, source: &Source, access: &Access) -> Result<()> {
+        let target = entry.point.display();
         match self.active(entry).await? {
             Some(mount)
                 if mount.source == *source && bind::flags_of(entry).contains(access.flags) =>
             {
                 Ok(())
             }
-            None if entry.is_polyfs => Err(Code::FailedPrecondition.with(format!(
+            None if entry.is_polyfs() => Err(Code::FailedPrecondition.with(format!(
                 "the mount at {target} has ended or was fenced; replace the workload"
             ))),
             _ => Err(Code::AlreadyExists.with(format!(
@@ -190,7 +185,7 @@ impl Node {
     }
 
     /// The working mount that `entry` binds, if any.
-    async fn active(&self, entry: &MountEntry) -> Result<Option<ActiveMount>> {
+    async fn active(&self, entry: &Mount) -> Result<Option<ActiveMount>> {
         let state = mount_service::state(&self.dir).await.map_err(unavailable)?;
         let mut mounts = state.mounts.into_iter();
         Ok(mounts.find(|mount| mount.device == entry.device))
@@ -198,12 +193,11 @@ impl Node {
 }
 
 /// The workloads' bind mounts of `mount`.
-fn users<'a>(
-    table: &'a MountTable,
-    mount: &'a ActiveMount,
-) -> impl Iterator<Item = &'a MountEntry> {
+fn users<'a>(table: &'a MountTable, mount: &'a ActiveMount) -> impl Iterator<Item = &'a Mount> {
     table.entries().iter().filter(|entry| {
-        entry.device == mount.device && entry.path != mount.path && !Staged::is_staging(&entry.path)
+        entry.device == mount.device
+            && entry.point != mount.path
+            && !Staged::is_staging(&entry.point)
     })
 }
 
@@ -220,7 +214,7 @@ fn bind_mount(
             Some(other) => Err(Code::FailedPrecondition.with(format!(
                 "volume {} admits one writer, and is published at {}",
                 mount.source.volume,
-                other.path.display()
+                other.point.display()
             ))),
         }
     };

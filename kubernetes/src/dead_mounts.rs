@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use polyfs_host::mount_table::MountTable;
 use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::mount_service;
-use polyfs_supervisor::mount_table::MountTable;
 
 use crate::api::Kind;
 use crate::events;
@@ -46,10 +46,10 @@ pub(crate) async fn watch(pods: &LocalPods, dir: &HostDir) {
 async fn affected_pods(dir: &HostDir, kubelet_dir: &Path) -> Result<BTreeSet<String>> {
     let published = || -> Result<BTreeSet<(String, String)>> {
         let table = MountTable::read()?;
-        let entries = table.entries().iter().filter(|entry| entry.is_polyfs);
+        let entries = table.entries().iter().filter(|entry| entry.is_polyfs());
         let pods = entries.filter_map(|entry| {
             Some((
-                pod_uid(kubelet_dir, &entry.path)?.into(),
+                pod_uid(kubelet_dir, &entry.point)?.into(),
                 entry.device.clone(),
             ))
         });

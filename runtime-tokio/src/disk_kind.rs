@@ -27,8 +27,8 @@ const VIRTUAL_MODELS: [&str; 8] = [
 #[must_use]
 pub fn disk_kind(dir: &Path) -> Option<&'static str> {
     let (sys, file) = (Path::new("/sys"), File::open(dir).ok()?);
-    if let Some(mount) = mount_of(&file).filter(|it| it.fs_type == "btrfs") {
-        let source = PathBuf::from(mount.mount_source?);
+    if let Some(mount) = mount_of(&file).filter(|it| it.kind == "btrfs") {
+        let source = PathBuf::from(mount.source);
         // A container lacks the host's links in /dev.
         let source = source.canonicalize().unwrap_or(source);
         return of_btrfs(sys, source.file_name()?.to_str()?);

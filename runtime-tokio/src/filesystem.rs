@@ -6,9 +6,9 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs, statfs};
+use polyfs_host::mount_table::{Mount, MountTable, mount_id};
 use polyfs_schema::diagnosis::FilesystemFlaw;
 use polyfs_store::disk::Space;
-use procfs::process::MountInfo;
 
 use crate::disk::{PUNCH_HOLE, fallocate, space_at};
 use crate::nocow;
@@ -96,35 +96,28 @@ pub fn filesystem_flaws(scratch: &File) -> Vec<FilesystemFlaw> {
     )
 }
 
-pub(crate) fn mount_of(file: &File) -> Option<MountInfo> {
-    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
-    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
+pub(crate) fn mount_of(file: &File) -> Option<Mount> {
+    let id = mount_id(file).ok()??;
     // A node in a container reaches its host's disks through the first process. Mount IDs are unique across namespaces.
     ["self", "1"].into_iter().find_map(|process| {
-        let table = fs::read(format!("/proc/{process}/mountinfo")).ok()?;
-        let table = String::from_utf8_lossy(&table);
-        let line = table
-            .lines()
-            .find(|line| line.split(' ').next() == Some(id.trim()))?;
-        MountInfo::from_line(line).ok()
+        let mounts = MountTable::of(process).ok()?.into_entries();
+        mounts.into_iter().find(|it| it.id == id)
     })
 }
 
-fn flaws(mount: Option<MountInfo>, copy_on_write: bool, no_fallocate: bool) -> Vec<FilesystemFlaw> {
+fn flaws(mount: Option<Mount>, copy_on_write: bool, no_fallocate: bool) -> Vec<FilesystemFlaw> {
     let mut flaws = Vec::new();
-    if let Some(MountInfo {
-        fs_type,
+    if let Some(Mount {
+        kind,
         super_options,
         ..
     }) = mount
     {
-        match fs_type.split('.').next().unwrap_or_default() {
-            "tmpfs" | "ramfs" | "devtmpfs" | "rootfs" => {
-                flaws.push(FilesystemFlaw::Volatile(fs_type))
-            }
+        match kind.split('.').next().unwrap_or_default() {
+            "tmpfs" | "ramfs" | "devtmpfs" | "rootfs" => flaws.push(FilesystemFlaw::Volatile(kind)),
             "overlay" => flaws.push(FilesystemFlaw::Overlay),
             "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "virtiofs" | "vboxsf" | "fuse"
-            | "fuseblk" => flaws.push(FilesystemFlaw::Remote(fs_type)),
+            | "fuseblk" => flaws.push(FilesystemFlaw::Remote(kind)),
             _ => {}
         }
         for option in [

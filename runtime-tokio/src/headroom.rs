@@ -86,8 +86,8 @@ pub(crate) fn is_own_filesystem(dir: &Path) -> bool {
     let (Some(own), Some(parent)) = (mount(dir), mount(&dir.join(".."))) else {
         return false;
     };
-    let is_pooled = matches!(&own.fs_type[..], "btrfs" | "zfs" | "bcachefs");
-    own.mnt_id != parent.mnt_id && own.root == "/" && !is_pooled
+    let is_pooled = matches!(&own.kind[..], "btrfs" | "zfs" | "bcachefs");
+    own.id != parent.id && own.root == Path::new("/") && !is_pooled
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use procfs::process::MountInfo;
+use polyfs_host::cgroup::directories;
 
 /// How many more threads and processes may start, or `None` if no limit is visible.
 pub(crate) fn spare_pids() -> Option<usize> {
@@ -41,41 +41,9 @@ fn disable_group_kill_in(proc: &Path) -> Result<()> {
     }
 }
 
-/// This process's cgroup and then its ancestors, as far as the process `viewer` has them mounted.
-fn directories(proc: &Path, viewer: &str, controller: &str) -> Vec<PathBuf> {
-    let groups = read(&proc.join("self/cgroup"));
-    let group = |wanted: &str| {
-        let mut all = groups
-            .lines()
-            .filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        Some(
-            all.find(|(names, _)| names.split(',').any(|it| it == wanted))?
-                .1,
-        )
-    };
-    let (v1, v2, viewer) = (group(controller), group(""), proc.join(viewer));
-    let table = read(&viewer.join("mountinfo"));
-    let found = table
-        .lines()
-        .flat_map(MountInfo::from_line)
-        .find_map(|mount| {
-            let path = match &mount.fs_type[..] {
-                "cgroup" if mount.super_options.contains_key(controller) => v1,
-                "cgroup2" if v1.is_none() => v2,
-                _ => None,
-            };
-            let below = Path::new(path?).strip_prefix(&mount.root).ok()?;
-            let top = viewer
-                .join("root")
-                .join(mount.mount_point.strip_prefix("/").ok()?);
-            Some(Vec::from_iter(below.ancestors().map(|dir| top.join(dir))))
-        });
-    found.unwrap_or_default()
-}
-
-/// An unreadable file counts as empty. Mount points need not be UTF-8.
+/// An unreadable file counts as empty.
 fn read(path: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into()
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 #[cfg(test)]

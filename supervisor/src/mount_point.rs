@@ -11,8 +11,7 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-
-use crate::mount_table::MountTable;
+use polyfs_host::mount_table::MountTable;
 
 /// A guard's source in the mount table.
 pub(crate) const GUARD: &str = "volume-guard";

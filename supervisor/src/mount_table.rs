@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use procfs::process::{MountInfo, MountOptFields, all_processes};
+use polyfs_host::mount_table::{Mount, MountTable};
+use procfs::process::all_processes;
 
 /// Where a bind mount counts as a use of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,111 +21,22 @@ pub enum Scope {
     OwnNamespace,
 }
 
-/// A line of this process's mount table.
-#[derive(Debug)]
-pub struct MountEntry {
-    pub path: PathBuf,
-    pub device: String,
-    /// Those of the mount, such as `ro` and `nodev`.
-    pub options: Vec<String>,
-    pub is_polyfs: bool,
-    /// Whether mounts below it propagate to its peers.
-    pub is_shared: bool,
-    pub(crate) parent_id: i32,
-    pub(crate) peer_group: Option<u32>,
-    /// The directory of the filesystem that it shows.
-    pub(crate) root: PathBuf,
-    pub(crate) source: String,
-}
-
-/// All mounts that this process sees.
-pub struct MountTable(Vec<MountEntry>);
-
-impl MountTable {
-    pub fn read() -> anyhow::Result<Self> {
-        Self::of("self")
-    }
-
-    /// The table of another process.
-    pub(crate) fn of(pid: impl std::fmt::Display) -> anyhow::Result<Self> {
-        let table = std::fs::read(format!("/proc/{pid}/mountinfo"))
-            .context("cannot read the mount table")?;
-        Ok(Self::parse(&String::from_utf8_lossy(&table)))
-    }
-
-    pub(crate) fn parse(table: &str) -> Self {
-        let entries = table.lines().flat_map(MountInfo::from_line).map(|mount| {
-            // The backslash comes last, so that nothing is unescaped twice.
-            let escapes = [
-                (r"\040", " "),
-                (r"\011", "\t"),
-                (r"\012", "\n"),
-                (r"\134", r"\"),
-            ];
-            let path = mount.mount_point.to_string_lossy().into_owned();
-            let path = escapes
-                .iter()
-                .fold(path, |path, (from, to)| path.replace(from, to));
-            let peer_group = mount.opt_fields.iter().find_map(|field| match field {
-                MountOptFields::Shared(group) => Some(*group),
-                _ => None,
-            });
-            MountEntry {
-                path: path.into(),
-                is_polyfs: is_polyfs(&mount),
-                is_shared: peer_group.is_some(),
-                parent_id: mount.pid,
-                peer_group,
-                root: mount.root.into(),
-                source: mount.mount_source.unwrap_or_default(),
-                device: mount.majmin,
-                options: mount.mount_options.into_keys().collect(),
-            }
-        });
-        Self(entries.collect())
-    }
-
-    pub fn entries(&self) -> &[MountEntry] {
-        &self.0
-    }
-
-    /// The last mount at `path`.
-    pub fn at(&self, path: &Path) -> Option<&MountEntry> {
-        self.0.iter().rfind(|entry| entry.path == path)
-    }
-
-    /// The mount that holds the directory entry of `path`.
-    pub fn containing(&self, path: &Path) -> Option<&MountEntry> {
-        path.ancestors().skip(1).find_map(|parent| self.at(parent))
-    }
-}
-
 /// The PolyFS mounts that a process sees, or `None` if it has exited.
-fn mounts_of(pid: i32) -> Option<Vec<MountInfo>> {
-    let table = std::fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
-    // One path that is not UTF-8 must not hide the other mounts.
-    let table = String::from_utf8_lossy(&table);
-    let mounts = table.lines().flat_map(MountInfo::from_line);
-    Some(mounts.filter(is_polyfs).collect())
-}
-
-fn is_polyfs(mount: &MountInfo) -> bool {
-    match &*mount.fs_type {
-        "fuse.polyfs" | "fuseblk.polyfs" => true,
-        "fuse" | "fuseblk" => mount.mount_source.as_deref() == Some("polyfs"),
-        _ => false,
-    }
+fn mounts_of(pid: i32) -> Option<Vec<Mount>> {
+    let mut mounts = MountTable::of(pid).ok()?.into_entries();
+    mounts.retain(Mount::is_polyfs);
+    Some(mounts)
 }
 
 pub(crate) fn devices_of(pid: i32) -> BTreeSet<String> {
     let mounts = mounts_of(pid).into_iter().flatten();
-    mounts.map(|mount| mount.majmin).collect()
+    mounts.map(|mount| mount.device).collect()
 }
 
 /// The device that this process has mounted at `path`.
 pub(crate) fn device_at(path: &Path) -> Option<String> {
     let mut mounts = mounts_of(std::process::id().cast_signed())?.into_iter();
-    Some(mounts.find(|mount| mount.mount_point == path)?.majmin)
+    Some(mounts.find(|mount| mount.point == path)?.device)
 }
 
 /// The short ID of the container in whose cgroup a process runs.
@@ -147,9 +59,7 @@ impl HostMounts {
                 .into_iter()
                 .chain([(pid, own)])
                 .flat_map(|(pid, mounts)| {
-                    mounts
-                        .into_iter()
-                        .map(move |it| (it.majmin, it.mount_point, pid))
+                    mounts.into_iter().map(move |it| (it.device, it.point, pid))
                 });
             return Ok(Self(all.collect()));
         }
@@ -162,7 +72,7 @@ impl HostMounts {
             {
                 namespaces.extend(namespace);
                 let mounts = mounts.into_iter();
-                all.extend(mounts.map(|mount| (mount.majmin, mount.mount_point, process.pid)));
+                all.extend(mounts.map(|mount| (mount.device, mount.point, process.pid)));
             }
         }
         Ok(Self(all))
@@ -194,21 +104,6 @@ impl HostMounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_path_is_found_by_its_real_name() {
-        let table = MountTable::parse(concat!(
-            "5 4 8:1 / /k rw shared:2 - ext4 /dev/sda1 rw\n",
-            r"6 5 0:50 / /k/a\040b ro,nodev - fuse.polyfs polyfs rw",
-        ));
-        let path = Path::new("/k/a b");
-        assert!(
-            table
-                .at(path)
-                .is_some_and(|it| it.is_polyfs && !it.is_shared)
-        );
-        assert!(table.containing(path).unwrap().is_shared);
-    }
 
     #[test]
     fn a_container_is_named_by_its_cgroup() {

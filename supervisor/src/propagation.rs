@@ -2,15 +2,15 @@
 //!
 //! The runtime's mount namespace is that of its shim, the supervisor's parent.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd as _;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::process::parent_id;
 use std::path::Path;
 
+use polyfs_host::mount_table::{Mount, MountTable, mount_id};
+
 use crate::host_disks::below;
 use crate::mount_point::GUARD;
-use crate::mount_table::{MountEntry, MountTable};
 
 /// The components of a CSI target from the pod's ID on. The host may reach the rest through a symbolic link.
 const TARGET_COMPONENTS: usize = 5;
@@ -22,23 +22,15 @@ pub(crate) fn runtime_sees(device: &str, path: &Path) -> bool {
         return true;
     };
     let root = format!("/proc/{}/root", parent_id());
-    let guard = |path: &Path| mount_id(&below(root.as_ref(), path).with_file_name(""));
+    let guard = |path: &Path| mount_id(&File::open(below(root.as_ref(), path).with_file_name(""))?);
     // The table also lists the copies that Docker's propagated mount covers.
-    let is_reachable = |copy: &MountEntry| match guard(&copy.path) {
-        Ok(id) => id.is_none_or(|id| id == copy.parent_id),
+    let is_reachable = |copy: &Mount| match guard(&copy.point) {
+        Ok(id) => id.is_none_or(|id| id == copy.parent),
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
     };
     table.entries().iter().any(|it| {
-        it.device == device && it.path.file_name() == path.file_name() && is_reachable(it)
+        it.device == device && it.point.file_name() == path.file_name() && is_reachable(it)
     })
-}
-
-/// The ID of the mount that `path` leads to, if the kernel reports it.
-fn mount_id(path: &Path) -> io::Result<Option<i32>> {
-    let file = File::open(path)?;
-    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"));
-    Ok(id.and_then(|id| id.trim().parse().ok()))
 }
 
 /// Whether new mounts in `root` are known not to reach the runtime.
@@ -49,9 +41,9 @@ pub(crate) fn is_lost(root: &Path) -> bool {
     tables.is_some_and(|(own, runtime)| own.at(root).is_some_and(|it| !reaches(it, &runtime)))
 }
 
-fn reaches(root: &MountEntry, runtime: &MountTable) -> bool {
-    let mut groups = runtime.entries().iter().map(|it| it.peer_group);
-    root.is_shared && groups.any(|group| group == root.peer_group)
+fn reaches(root: &Mount, runtime: &MountTable) -> bool {
+    let mut groups = runtime.entries().iter().map(|it| it.shared);
+    root.shared.is_some() && groups.any(|group| group == root.shared)
 }
 
 /// Whether the container with this process has bound a mount point in `root` without its mount.
@@ -64,7 +56,7 @@ pub(crate) fn has_bare_mount_point(pid: i32, root: &Path) -> bool {
     })
 }
 
-fn is_bare(bind: &MountEntry, root: &MountEntry) -> bool {
+fn is_bare(bind: &Mount, root: &Mount) -> bool {
     let is_below = |directory: &Path| bind.root != directory && bind.root.starts_with(directory);
     bind.device == root.device && is_below(&root.root)
         || bind.source == GUARD && is_below(Path::new("/"))
@@ -78,8 +70,8 @@ pub(crate) fn host_lacks(target: &Path) -> bool {
 
 fn has_target(table: &MountTable, target: &Path) -> bool {
     table.entries().iter().any(|it| {
-        let pairs = it.path.iter().rev().zip(target.iter().rev());
-        it.is_polyfs
+        let pairs = it.point.iter().rev().zip(target.iter().rev());
+        it.is_polyfs()
             && pairs
                 .take(TARGET_COMPONENTS)
                 .all(|(one, other)| one == other)
@@ -113,7 +105,7 @@ mod tests {
             ("8:2 /p/propagated-mount/f00d", "/dev/sda2", false),
             ("0:50 /", GUARD, false),
         ] {
-            let container = MountTable::parse(&format!("7 6 {mount} /v rw - any {source} rw"));
+            let container = MountTable::parse(format!("7 6 {mount} /v rw - any {source} rw"));
             let found = is_bare(&container.entries()[0], &plugin.entries()[0]);
             assert_eq!(found, wanted, "{mount}");
         }

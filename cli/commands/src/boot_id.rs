@@ -5,7 +5,7 @@ use std::path::Path;
 pub(crate) const PROBLEM: &str = "this container has its own boot ID, as in LXC, so nodes in several containers of one machine count as separate machines, and may hold all replicas";
 
 pub(crate) fn is_overridden() -> bool {
-    crate::fstab::mount_at(Path::new("/proc/sys/kernel/random/boot_id")).is_some()
+    polyfs_host::mount_table::mount_at(Path::new("/proc/sys/kernel/random/boot_id")).is_some()
 }
 
 /// Warns a node that has no zone to name its machine instead.

@@ -8,15 +8,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use polyfs_cli_support::paths::real;
+use polyfs_host::mount_table::{MountTable, unescape};
 use polyfs_runtime_tokio::database_dir;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::host_disks::{HOST_ROOT, below, host_path, resolve};
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::data_dir::data_dir;
-use crate::fstab::{self, Entry, OWN_MOUNTS, PATH as FSTAB, read, unescape};
+use crate::fstab::{self, Entry, PATH as FSTAB, read};
 
-const HOST_MOUNTS: &str = "/proc/1/mountinfo";
+/// The processes whose mount tables describe this namespace and the host.
+const OWN_MOUNTS: &str = "self";
+const HOST_MOUNTS: &str = "1";
 /// Every node's data directory has this file, or a link to its database directory.
 const DATABASE: &str = "state.redb";
 
@@ -60,7 +63,8 @@ pub(crate) fn check_waypoint(state: &Path) -> anyhow::Result<()> {
     if state.exists() {
         return Ok(());
     }
-    let (root, state, table) = (Path::new("/"), real(state), read(OWN_MOUNTS));
+    let (root, state) = (Path::new("/"), real(state));
+    let table = MountTable::read().unwrap_or_default();
     let Some((mounted, _)) = disk_of(&table, &state) else {
         return Ok(());
     };
@@ -110,9 +114,9 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `data` is a path without symbolic links in the tree at `root`, whose mounts are in the file `table`.
-fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyhow::Result<()> {
-    let table = read(table);
+/// `data` is a path without symbolic links in the tree at `root`, whose mounts `process` sees.
+fn check_mounted(root: &Path, process: &str, data: &Path, is_empty: bool) -> anyhow::Result<()> {
+    let table = MountTable::of(process).unwrap_or_default();
     let Some((mounted, kind)) = disk_of(&table, data) else {
         return Ok(());
     };
@@ -142,16 +146,17 @@ fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyho
 }
 
 /// The mount point and filesystem type of `data`. A directory that is bound to itself, as by systemd's `ReadWritePaths`, is no disk.
-fn disk_of(table: &str, data: &Path) -> Option<(PathBuf, String)> {
-    let above = fstab::mounts(table).into_iter().filter_map(|mount| {
-        let point = mount.mount_point;
-        let inside = unescape(&mount.root).join(data.strip_prefix(&point).ok()?);
-        Some((point, mount.fs_type, (mount.majmin, inside)))
+fn disk_of(table: &MountTable, data: &Path) -> Option<(PathBuf, String)> {
+    let above = table.entries().iter().filter_map(|mount| {
+        let inside = mount.root.join(data.strip_prefix(&mount.point).ok()?);
+        Some((&mount.point, &mount.kind, (&mount.device, inside)))
     });
     let mut above = Vec::from_iter(above);
     above.sort_by_key(|(point, ..)| point.components().count());
     above.dedup_by(|inner, outer| inner.2 == outer.2);
-    above.pop().map(|(point, kind, _)| (point, kind))
+    above
+        .pop()
+        .map(|(point, kind, _)| (point.clone(), kind.clone()))
 }
 
 /// Resolves symbolic links above a mount point. The mount itself may be a network filesystem that hangs.
@@ -182,7 +187,7 @@ fn save(root: &Path, record: &Path, mounted: &Path) -> std::io::Result<()> {
 }
 
 /// The mount points in fstab that [`disk_of`] must find.
-fn listed_disks(root: &Path, table: &str) -> Vec<PathBuf> {
+fn listed_disks(root: &Path, table: &MountTable) -> Vec<PathBuf> {
     let entries = fstab::entries(&read(below(root, &resolve(root, FSTAB.as_ref()))));
     let disk = |entry: &Entry| {
         let point = real_parent(root, &unescape(&entry.target));
@@ -193,19 +198,19 @@ fn listed_disks(root: &Path, table: &str) -> Vec<PathBuf> {
 }
 
 /// A btrfs subvolume that is mounted at its own place in its parent looks like a directory that is bound to itself.
-fn is_mounted_subvolume(entry: &Entry, point: &Path, table: &str) -> bool {
+fn is_mounted_subvolume(entry: &Entry, point: &Path, table: &MountTable) -> bool {
     let path = entry
         .value("subvol")
         .map(|it| Path::new("/").join(unescape(it)));
     let id = entry.value("subvolid");
-    fstab::mounts(table).iter().any(|mount| {
+    table.entries().iter().any(|mount| {
         let mounted_id = mount
             .super_options
             .get("subvolid")
             .and_then(Option::as_deref);
-        mount.mount_point == point
-            && mount.fs_type == "btrfs"
-            && (path == Some(unescape(&mount.root)) || id.is_some() && id == mounted_id)
+        mount.point == point
+            && mount.kind == "btrfs"
+            && (path.as_ref() == Some(&mount.root) || id.is_some() && id == mounted_id)
     })
 }
 
@@ -222,7 +227,9 @@ mod tests {
         ] {
             let table = format!("2 1 8:1 / / ro - ext4 a rw\n3 2 {source} /mnt/a rw - ext4 b rw");
             assert_eq!(
-                disk_of(&table, Path::new("/mnt/a/data")).unwrap().0,
+                disk_of(&MountTable::parse(table), Path::new("/mnt/a/data"))
+                    .unwrap()
+                    .0,
                 Path::new(point)
             );
         }
@@ -240,7 +247,7 @@ mod tests {
             ("defaults", false),
         ] {
             let entry = &fstab::entries(&format!("a /var btrfs {options}"))[0];
-            let found = is_mounted_subvolume(entry, Path::new("/var"), table);
+            let found = is_mounted_subvolume(entry, Path::new("/var"), &MountTable::parse(table));
             assert_eq!(found, is_mounted, "{options}");
         }
     }

@@ -1,12 +1,11 @@
-//! Reads fstab(5) and the kernel's mount table.
+//! Reads fstab(5).
 
 use std::path::{Path, PathBuf};
 
+use polyfs_host::mount_table::unescape;
 use polyfs_supervisor::host_disks::resolve;
-use procfs::process::MountInfo;
 
 pub(crate) const PATH: &str = "/etc/fstab";
-pub(crate) const OWN_MOUNTS: &str = "/proc/self/mountinfo";
 
 /// One line. Its fields keep their escapes.
 pub(crate) struct Entry {
@@ -76,35 +75,6 @@ pub(crate) fn entries(fstab: &str) -> Vec<Entry> {
         })
     };
     (1..).zip(fstab.lines()).filter_map(entry).collect()
-}
-
-/// Parses a mountinfo file, and decodes its mount points.
-pub(crate) fn mounts(table: &str) -> Vec<MountInfo> {
-    let mut all = Vec::from_iter(table.lines().flat_map(MountInfo::from_line));
-    for mount in &mut all {
-        mount.mount_point = unescape(&mount.mount_point.to_string_lossy());
-    }
-    all
-}
-
-/// The uppermost mount at exactly this real path.
-pub(crate) fn mount_at(point: &Path) -> Option<MountInfo> {
-    let mut all = mounts(&read(OWN_MOUNTS)).into_iter();
-    all.rfind(|it| it.mount_point == point)
-}
-
-/// Decodes the escapes of getmntent(3).
-pub(crate) fn unescape(field: &str) -> PathBuf {
-    let escapes = [
-        ("\\040", " "),
-        ("\\011", "\t"),
-        ("\\012", "\n"),
-        ("\\134", "\\"),
-    ];
-    escapes
-        .iter()
-        .fold(field.to_owned(), |text, (from, to)| text.replace(from, to))
-        .into()
 }
 
 #[cfg(test)]

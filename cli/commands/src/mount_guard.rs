@@ -13,10 +13,8 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::{AUTOFS_SUPER_MAGIC, statfs};
-use procfs::process::MountInfo;
+use polyfs_host::mount_table::{Mount, mount_at};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
-
-use crate::fstab::mount_at;
 
 /// The source of the tmpfs in the mount table. contrib/mount/umount.sh knows it too.
 const COVER: &str = "polyfs-guard";
@@ -31,9 +29,7 @@ pub(crate) struct BareDirectory {
 impl BareDirectory {
     /// Needs `CAP_SYS_ADMIN` if the directory is hidden.
     pub(crate) fn open(point: &Path) -> io::Result<Self> {
-        let hides = |it: MountInfo| {
-            it.fs_type.starts_with("fuse") || it.fs_type == "autofs" || is_cover(&it)
-        };
+        let hides = |it: Mount| it.is_fuse() || it.kind == "autofs" || is_cover(&it);
         let (path, tree) = match point.parent().zip(point.file_name()) {
             Some((parent, name)) if mount_at(point).is_some_and(hides) => {
                 let tree = without_submounts(parent)?;
@@ -79,14 +75,14 @@ fn without_submounts(directory: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-fn is_cover(mount: &MountInfo) -> bool {
-    mount.fs_type == "tmpfs" && mount.mount_source.as_deref() == Some(COVER)
+fn is_cover(mount: &Mount) -> bool {
+    mount.kind == "tmpfs" && mount.source == COVER
 }
 
 /// Makes an empty mount point unwritable. A directory with files may have been named by mistake, and is left alone.
 pub(crate) fn protect(point: &Path, may_cover: bool) -> io::Result<()> {
     // An automounter's directory holds no files.
-    if mount_at(point).is_some_and(|it| is_cover(&it) || it.fs_type == "autofs") {
+    if mount_at(point).is_some_and(|it| is_cover(&it) || it.kind == "autofs") {
         return Ok(());
     }
     let bare = BareDirectory::open(point)?;

@@ -26,6 +26,7 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::{container, paths};
 use polyfs_connect::cluster;
 use polyfs_connect::executor;
+use polyfs_host::mount_table::MountTable;
 use polyfs_master::mirrors::{MirrorKey, MirrorMode};
 use polyfs_mirror::memory::Memory;
 use polyfs_mirror::undelete::{self, Undeleted};
@@ -265,11 +266,8 @@ fn check_paths(
             options.volume
         )));
     }
-    let mounts = procfs::process::Process::myself()
-        .and_then(|it| it.mountinfo())
-        .into_iter()
-        .flatten();
-    for point in mounts.map(|it| it.mount_point) {
+    let mounts = MountTable::read().unwrap_or_default().into_entries();
+    for point in mounts.into_iter().map(|it| it.point) {
         if (options.two_way || options.restore)
             && directory.as_ref().is_some_and(|it| point.starts_with(it))
             && connection.is_mounted_around(&point)

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use bollard::Docker;
 use bollard::models::Plugin;
 use bollard::query_parameters::CreatePluginOptions;
-use procfs::process::Process;
+use polyfs_host::mount_table::MountTable;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
@@ -38,8 +38,9 @@ pub(super) async fn check_disk(docker: &Docker, dir: &HostDir, source: &Path) ->
     }
     let engine_root = docker.info().await?.docker_root_dir.unwrap_or_default();
     let holds_engine = Path::new(&engine_root).starts_with(source.with_file_name(""));
-    let mut mounts = Process::myself()?.mountinfo()?.into_iter();
-    let is_new_disk = mounts.any(|it| Some(&*it.mount_point) == dir.0.parent() && it.root == "/");
+    let mut mounts = MountTable::read()?.into_entries().into_iter();
+    let is_new_disk =
+        mounts.any(|it| Some(&*it.point) == dir.0.parent() && it.root == Path::new("/"));
     ensure!(
         holds_engine || is_new_disk,
         "the plugin's directory {} is missing; mount its disk, or create the directory to continue without its data",

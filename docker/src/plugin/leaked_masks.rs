@@ -7,13 +7,13 @@
 use std::path::Path;
 
 use nix::mount::{MntFlags, umount2};
-use procfs::process::{MountInfo, MountOptFields, Process};
+use polyfs_host::mount_table::{Mount, MountTable};
 
 const SHARED_BIND: &str = "/sys/devices/virtual";
 
 pub(super) fn remove() {
-    let table = Process::myself().and_then(|process| process.mountinfo());
-    for path in leaked(&table.map_or_else(|_| Vec::new(), |table| table.0)) {
+    let table = MountTable::read().unwrap_or_default();
+    for path in leaked(table.entries()) {
         match umount2(path, MntFlags::MNT_DETACH) {
             Ok(()) => tracing::info!(path = %path.display(), "removed Docker's mask from the host"),
             Err(error) => {
@@ -24,20 +24,16 @@ pub(super) fn remove() {
 }
 
 /// A path occurs once for each mask on it.
-fn leaked(table: &[MountInfo]) -> Vec<&Path> {
-    let is_bind = |mount: &MountInfo| {
-        let mut fields = mount.opt_fields.iter();
-        mount.mount_point == Path::new(SHARED_BIND)
-            && fields.any(|field| matches!(field, MountOptFields::Shared(_)))
-    };
+fn leaked(table: &[Mount]) -> Vec<&Path> {
+    let is_bind = |mount: &Mount| mount.point == Path::new(SHARED_BIND) && mount.shared.is_some();
     let has_bind = table.iter().any(is_bind);
     let masks = table.iter().filter(|mount| {
         has_bind
-            && mount.mount_point.parent() == Some(Path::new(SHARED_BIND))
-            && mount.fs_type == "tmpfs"
+            && mount.point.parent() == Some(Path::new(SHARED_BIND))
+            && mount.kind == "tmpfs"
             && mount.super_options.contains_key("ro")
     });
-    masks.map(|mount| mount.mount_point.as_path()).collect()
+    masks.map(|mount| mount.point.as_path()).collect()
 }
 
 #[cfg(test)]
@@ -52,7 +48,7 @@ mod tests {
             "7 6 0:11 / /sys/devices/virtual/powercap ro shared:4 - tmpfs tmpfs ro",
             "8 4 0:12 / /sys/firmware ro - tmpfs tmpfs ro",
         ];
-        let table = table.map(|line| MountInfo::from_line(line).unwrap());
+        let table = MountTable::parse(table.join("\n")).into_entries();
         assert_eq!(
             leaked(&table),
             [Path::new("/sys/devices/virtual/powercap"); 2]

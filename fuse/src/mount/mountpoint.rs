@@ -10,10 +10,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use polyfs_host::mount_table::mount_at;
 use thiserror::Error;
 
 use crate::mount::probe::{self, Answer};
-use crate::mount::table::{is_block_device, mount_at, mount_inside};
+use crate::mount::table::{is_block_device, mount_inside};
 use crate::mount::users;
 
 /// What is mounted somewhere must answer within this.
@@ -265,7 +266,7 @@ fn locate(path: &Path) -> Result<PathBuf, MountError> {
 
 /// Whether a filesystem of ours is mounted at exactly `path`, as the mount table says.
 pub(crate) fn is_ours(path: &Path) -> bool {
-    mount_at(path).is_some_and(|mount| mount.is_ours())
+    mount_at(path).is_some_and(|mount| mount.is_polyfs())
 }
 
 /// Whether the process of what is mounted at `path` is gone, or its connection was aborted.
@@ -290,7 +291,7 @@ pub fn device(path: &Path) -> Result<String, MountError> {
 /// The user who mounted the PolyFS filesystem at `path`.
 #[must_use]
 pub fn owner(path: &Path) -> Option<u32> {
-    mount_at(&ours(path).ok()?)?.owner
+    mount_at(&ours(path).ok()?)?.owner()
 }
 
 /// The path by which the mount table knows a mount of ours.
@@ -355,7 +356,7 @@ pub(crate) fn release(path: &Path, lazy: bool) -> Result<(), MountError> {
             Err(MountError::Busy { path, users })
         }
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
-            match mount_at(&path).and_then(|mount| mount.owner) {
+            match mount_at(&path).and_then(|mount| mount.owner()) {
                 Some(owner) if owner != nix::unistd::geteuid().as_raw() => {
                     Err(MountError::NotYours { path, owner })
                 }

@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::mount::table::{self, Mount};
+use polyfs_host::mount_table::{Mount, MountTable, mount_at};
 
 /// The processes that have their root, working directory, an open file or a mapping below `path`.
 pub(crate) fn processes_in(path: &Path) -> String {
@@ -59,12 +59,14 @@ fn namespaces() -> Vec<Namespace> {
     let mut known: BTreeSet<PathBuf> = fs::read_link(own.join("ns/mnt")).into_iter().collect();
     let mut found = vec![Namespace {
         process: None,
-        mounts: table::read(own).unwrap_or_default(),
+        mounts: MountTable::in_directory(own)
+            .unwrap_or_default()
+            .into_entries(),
     }];
     for process in processes() {
         if let Ok(namespace) = fs::read_link(process.join("ns/mnt"))
             && !known.contains(&namespace)
-            && let Ok(mounts) = table::read(&process)
+            && let Ok(mounts) = MountTable::in_directory(&process).map(MountTable::into_entries)
         {
             known.insert(namespace);
             found.push(Namespace {
@@ -86,7 +88,7 @@ pub fn mounts_of(device: &str) -> Option<String> {
 
 /// Where else the filesystem stays mounted when what is mounted at `path` is unmounted.
 pub(crate) fn mounts_besides(path: &Path) -> Option<String> {
-    let leaving = table::mount_at(path)?;
+    let leaving = mount_at(path)?;
     let namespaces = namespaces();
     named(staying(&namespaces, &leaving).into_iter())
 }
@@ -101,7 +103,7 @@ pub(crate) fn names_above_nested_mounts() -> BTreeSet<OsString> {
 }
 
 fn names_above_nested(mounts: &[Mount]) -> impl Iterator<Item = &OsStr> {
-    let ours = mounts.iter().filter(|mount| mount.is_ours());
+    let ours = mounts.iter().filter(|mount| mount.is_polyfs());
     ours.flat_map(|outer| {
         let nested = mounts.iter().filter(|inner| inner.parent == outer.id);
         let below = nested.filter_map(|inner| inner.point.strip_prefix(&outer.point).ok());
@@ -199,7 +201,7 @@ mod tests {
         };
         let namespace = |table: &&[&str]| Namespace {
             process: None,
-            mounts: table::parse(table.iter().map(line).collect::<String>().as_bytes()),
+            mounts: MountTable::parse(table.iter().map(line).collect::<String>()).into_entries(),
         };
         let namespaces: Vec<Namespace> = tables.iter().map(namespace).collect();
         let mut mounts = namespaces[0].mounts.iter();

@@ -7,9 +7,9 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use polyfs_host::mount_table::{Mount, MountTable};
 
 use super::record::{Message, micros};
-use crate::mount::table::{self, Mount};
 
 const OWN_PROCESS: &str = "/proc/self";
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,8 +71,8 @@ impl TraceTarget {
     pub fn find(path: &Path) -> Result<Self, TraceError> {
         let path = std::path::absolute(path)?;
         let (process, inner) = split_process(&path);
-        let mounts = table::read(&process)?;
-        let around = |path: &Path| table::around(mounts.clone(), path).filter(Mount::is_ours);
+        let mounts = MountTable::in_directory(&process)?;
+        let around = |path: &Path| mounts.around(path).filter(|it| it.is_polyfs()).cloned();
         let is_plain = !inner.components().any(|it| it == Component::ParentDir);
         let mut mount = around(&inner).filter(|_| is_plain);
         if mount.is_none() && inner == path {
@@ -92,8 +92,9 @@ impl TraceTarget {
     #[must_use]
     pub fn is_mounted(&self) -> bool {
         let processes = [self.process.as_path(), Path::new(OWN_PROCESS)];
-        let mut mounts = processes.into_iter().flat_map(table::read).flatten();
-        mounts.any(|it| it.is_ours() && it.device == self.mount.device)
+        let tables = processes.into_iter().flat_map(MountTable::in_directory);
+        let mut mounts = tables.flat_map(MountTable::into_entries);
+        mounts.any(|it| it.is_polyfs() && it.device == self.mount.device)
     }
 
     /// Subscribes to the calls that take at least `threshold`.
@@ -108,7 +109,7 @@ impl TraceTarget {
             connected => connected?,
         };
         let peer = getsockopt(&socket, PeerCredentials).map_err(io::Error::from)?;
-        if peer.uid() != 0 && Some(peer.uid()) != self.mount.owner {
+        if peer.uid() != 0 && Some(peer.uid()) != self.mount.owner() {
             return Err(TraceError::ForeignSocket(peer.uid()));
         }
 

@@ -8,8 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-
-use crate::fstab;
+use polyfs_host::mount_table::MountTable;
 
 /// By default, systemd kills a service after 90 s.
 const SERVICES_LIMIT: Duration = Duration::from_secs(100);
@@ -41,9 +40,9 @@ pub(super) fn stop(point: &Path) -> anyhow::Result<()> {
     let Ok(device) = polyfs_fuse::device(point) else {
         return Ok(());
     };
-    let mounts = fstab::mounts(&fstab::read(fstab::OWN_MOUNTS));
-    match mounts.iter().find(|it| it.majmin == device) {
-        Some(first) if first.mount_point == point => polyfs_mount::shutdown::terminate(&device),
+    let mounts = MountTable::read().unwrap_or_default();
+    match mounts.entries().iter().find(|it| it.device == device) {
+        Some(first) if first.point == point => polyfs_mount::shutdown::terminate(&device),
         _ => Ok(()),
     }
 }
