@@ -5,9 +5,9 @@
 mod swarm;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use polyfs_host::secret_file::lines;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::local_host::LocalHost;
-use polyfs_supervisor::secret::secrets;
 
 use crate::engine;
 use crate::host_dir::{Entry, HostDir};
@@ -84,7 +84,7 @@ impl Rotation {
             return swarm.converge().await;
         }
         let file = self.dir.read(Entry::Secret)?.unwrap_or_default();
-        let step = match secrets(&file).count() {
+        let step = match lines(&file).count() {
             ..=1 => Step::Single,
             _ if file.ends_with(SWAPPED) => Step::Swapped,
             _ => Step::Added,
@@ -113,7 +113,7 @@ impl Rotation {
 }
 
 fn next_file(step: Step, file: &str, new_secret: &str) -> Result<String> {
-    Ok(match (step, &Vec::from_iter(secrets(file))[..]) {
+    Ok(match (step, &Vec::from_iter(lines(file))[..]) {
         (Step::Single, [old]) => format!("{old}\n{new_secret}\n"),
         (Step::Added, [old, new]) => format!("{new}\n{old}\n"),
         (Step::Swapped, [new, _]) => format!("{new}\n"),
@@ -143,7 +143,7 @@ mod tests {
             let step = rotation.converge().await.unwrap().step;
             rotation.advance(step, fresh).await.unwrap();
             let file = dir.read(Entry::Secret).unwrap().unwrap();
-            assert!(secrets(&file).eq(expected.split(' ')), "{file}");
+            assert!(lines(&file).eq(expected.split(' ')), "{file}");
         }
         assert!(next_file(Step::Swapped, "old", "x").is_err());
         assert!(next_file(Step::Single, "old\nnew", "x").is_err());

@@ -3,3 +3,4 @@
 
 pub mod cgroup;
 pub mod mount_table;
+pub mod secret_file;

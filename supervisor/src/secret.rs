@@ -7,7 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
+use polyfs_host::secret_file::{decode, lines};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::recovery::is_related;
 
@@ -59,8 +60,9 @@ impl Evidence {
 /// Installs the secret in the file `deployed` unless it is stale, and returns whether it is. `peers` are waypoints on
 /// other hosts.
 pub async fn reconcile(dir: &HostDir, deployed: &Path, peers: Vec<String>) -> Result<bool> {
-    let new = fs::read_to_string(deployed);
-    let new = new.with_context(|| format!("cannot read {}", deployed.display()))?;
+    let new = fs::read(deployed).with_context(|| format!("cannot read {}", deployed.display()))?;
+    let new =
+        decode(&new).map_err(|cause| anyhow!("cannot use {}: {cause}", deployed.display()))?;
     let own = dir.read(Entry::Secret)?;
     let choice = match own {
         None => Choice::Deployed,
@@ -97,15 +99,8 @@ pub async fn reconcile(dir: &HostDir, deployed: &Path, peers: Vec<String>) -> Re
 
 /// Whether a host with the secret file `server` accepts one with `client`, which presents its first secret.
 fn accepts(server: &str, client: &str) -> bool {
-    let presented = secrets(client).next();
-    secrets(server).any(|secret| Some(secret) == presented)
-}
-
-/// The secrets in a secret file.
-pub fn secrets(file: &str) -> impl Iterator<Item = &str> {
-    let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|line| line.trim_matches(['"', '\'']))
+    let presented = lines(client).next();
+    lines(server).any(|secret| Some(secret) == presented)
 }
 
 /// The cluster that the waypoints in `settings` show to the holder of `secret`.
@@ -174,6 +169,20 @@ mod tests {
         };
         assert_eq!(choice(Some(ClusterId(1))), Choice::Deployed);
         assert_eq!(choice(None), Choice::Neither);
+    }
+
+    #[tokio::test]
+    async fn the_same_secret_is_recognised_as_a_node_reads_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = HostDir(temporary.path().into());
+        let file = temporary.path().join("deployed");
+        dir.write(Entry::Joined, "").unwrap();
+        let utf16 = "\u{feff}same\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        for saved in [utf16.collect(), Vec::from("same # production\n")] {
+            dir.write(Entry::Secret, "same\n").unwrap();
+            fs::write(&file, saved).unwrap();
+            assert!(!reconcile(&dir, &file, Vec::new()).await.unwrap());
+        }
     }
 
     #[tokio::test]

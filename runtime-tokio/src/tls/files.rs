@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use polyfs_host::secret_file::{decode, lines};
 use polyfs_schema::security::PublicKey;
 use polyfs_store::encryption::Key as DiskKey;
 use thiserror::Error;
@@ -134,7 +135,7 @@ pub fn load_disk_keys(path: &Path) -> Result<Vec<DiskKey>, CredentialsError> {
 /// # Errors
 /// When it has no valid key.
 pub fn parse_disk_keys(bytes: &[u8]) -> Result<Vec<DiskKey>, &'static str> {
-    let text = text_of(bytes).ok_or("it is not text; create one with `polyfs secret new`")?;
+    let text = decode(bytes)?;
     let parse = |line| check_secret(line).map(DiskKey::from_text);
     let keys: Vec<DiskKey> = lines(&text).map(parse).collect::<Result<_, _>>()?;
     match keys.is_empty() {
@@ -151,7 +152,7 @@ pub fn random_disk_key() -> DiskKey {
 
 /// The cluster keys of a secret file: one, or two during a rotation.
 pub(super) fn parse_secrets(bytes: &[u8]) -> Result<Vec<Key>, &'static str> {
-    let text = text_of(bytes).ok_or("it is not text; create one with `polyfs secret new`")?;
+    let text = decode(bytes)?;
     let parse = |line| check_secret(line).map(Key::derive);
     let keys: Vec<Key> = lines(&text).map(parse).collect::<Result<_, _>>()?;
     match keys.len() {
@@ -181,50 +182,13 @@ fn check_secret(line: &str) -> Result<&str, &'static str> {
 pub(super) fn parse_token(bytes: &[u8]) -> Result<Token, &'static str> {
     const INVALID: &str =
         "it holds no complete token; copy the output of `polyfs token create VOLUME`";
-    let text = text_of(bytes).ok_or(INVALID)?;
+    let text = decode(bytes)?;
     // A token is long, and mail programs and terminals wrap it.
     let joined = Zeroizing::new(lines(&text).collect::<String>());
     if joined.starts_with(SECRET_PREFIX) {
         return Err("it holds a cluster secret; pass it with --secret-file");
     }
     Token::decode(&joined).ok_or(INVALID)
-}
-
-/// UTF-8, or UTF-16 with a byte order mark, which is what PowerShell's `>` writes.
-fn text_of(bytes: &[u8]) -> Option<Zeroizing<String>> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return Some(Zeroizing::new(str::from_utf8(bytes).ok()?.to_owned())),
-    };
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.ok().map(Zeroizing::new)
-}
-
-/// The values of the lines that are neither blank nor comments.
-fn lines(text: &str) -> impl Iterator<Item = &str> {
-    text.split(['\r', '\n'])
-        .map(value_of)
-        .filter(|line| !line.is_empty())
-}
-
-/// A line without its comment, its padding, and a `NAME=` before a generated secret or token.
-fn value_of(line: &str) -> &str {
-    let is_padding = |c: char| {
-        c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'' | '\u{2018}'..='\u{201f}')
-    };
-    let line = line.trim_matches(is_padding);
-    let mut hashes = line.match_indices('#').map(|(at, _)| &line[..at]);
-    let uncommented =
-        hashes.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
-    let line = uncommented.unwrap_or(line).trim_matches(is_padding);
-    let assigned = line
-        .split_once('=')
-        .map(|(_, value)| value.trim_matches(is_padding));
-    assigned
-        .filter(|value| value.starts_with("polyfs-"))
-        .unwrap_or(line)
 }
 
 /// Reads and parses a file.
