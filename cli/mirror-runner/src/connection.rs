@@ -72,7 +72,7 @@ impl Connection {
         session.client.on_fenced(Box::new(move || {
             drop(spawner.spawn(async move { exit_fenced(&name) }))
         }));
-        let volume = session.attr(session.root)?.volume;
+        let volume = session.stat(session.root)?.volume;
         let identity = executor.block_on(identity(&access, volume))?;
         let tree = Arc::new(VolumeTree::new(session)?);
         Ok(Self {
@@ -156,7 +156,7 @@ impl Connection {
             let candidates = [Ino(local.ino()), session.root];
             candidates
                 .into_iter()
-                .flat_map(|ino| session.attr(ino))
+                .flat_map(|ino| session.stat(ino))
                 .any(|attr| {
                     attr.volume == self.volume
                         && (attr.ctime.seconds, i64::from(attr.ctime.nanos))
@@ -206,7 +206,7 @@ async fn open_session(opening: Opening) -> anyhow::Result<Session> {
     let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await.ok();
     let (client, root) =
         opened.context("cannot reach the master; run `polyfs status` for the cause")??;
-    Ok(Session { client, root })
+    Ok(Session::new(client, root))
 }
 
 async fn stop_on_signal(mut end: signals::ShutdownSignals, stopping: Arc<AtomicBool>) {

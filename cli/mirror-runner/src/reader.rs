@@ -8,8 +8,7 @@ use polyfs_mirror::Version;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::vfs::Call;
-
-use crate::session::{OpenFile, PendingCall};
+use polyfs_transfer::volume::session::{OpenFile, Pending};
 
 /// Reads in flight per file.
 const READ_AHEAD: usize = 3;
@@ -25,7 +24,7 @@ pub(crate) struct FileReader<F> {
     size: u64,
     /// The offset of the next request.
     offset: u64,
-    requests: VecDeque<PendingCall>,
+    requests: VecDeque<Pending>,
     verified: Bytes,
     /// Makes the error for a file that has changed. Without it, the caller checks.
     on_change: Option<F>,
@@ -64,7 +63,7 @@ impl<F: Fn() -> io::Error> FileReader<F> {
         let block = request.data()?;
         // Each block is checked, because an interrupted transfer resumes after the blocks that it has received.
         if let Some(on_change) = &self.on_change
-            && version(&session.attr(ino)?) != self.version
+            && version(&session.attr(Call::GetAttr { ino })?) != self.version
         {
             return Err(on_change());
         }

@@ -1,8 +1,9 @@
 //! Blocking, path-based calls on a client.
 
 use std::io::{self, ErrorKind};
-use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::{Duration, Instant};
+use std::ops::Deref;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 use polyfs_driver::ClientHandle;
 use polyfs_mirror::{TreePath, Xattrs};
@@ -10,48 +11,33 @@ use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply, XattrMode};
+use polyfs_schema::vfs::{Call, Reply, XattrMode};
+use polyfs_transfer::volume::session::{self as volume, OpenFile, unexpected};
 
 /// Directory entries per request.
 const PAGE_ENTRIES: u32 = 256;
 /// After this, a session that cannot be closed is left to expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A client of a volume or snapshot.
+/// A client of a volume or snapshot, with the errors that a mirror expects.
 #[derive(Clone)]
-pub(crate) struct Session {
-    pub(crate) client: ClientHandle,
-    pub(crate) root: Ino,
-}
+pub(crate) struct Session(volume::Session);
 
-/// A call in flight.
-pub(crate) struct PendingCall(Receiver<io::Result<Reply>>);
+impl Deref for Session {
+    type Target = volume::Session;
 
-/// An open file or directory, which is released when dropped.
-pub(crate) struct OpenFile {
-    pub(crate) session: Session,
-    pub(crate) ino: Ino,
-    pub(crate) handle: Handle,
-    is_directory: bool,
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 impl Session {
-    /// Starts a call without waiting for it.
-    pub(crate) fn start(&self, call: Call) -> PendingCall {
-        let ((sender, receiver), started) = (sync_channel(1), Instant::now());
-        let done = move |outcome: Outcome| {
-            drop(sender.send(outcome.map_err(|error| to_io(error, started.elapsed()))))
-        };
-        self.client.call(call, Box::new(done));
-        PendingCall(receiver)
+    pub(crate) const fn new(client: ClientHandle, root: Ino) -> Self {
+        Self(volume::Session::with_errors(client, root, to_io))
     }
 
-    pub(crate) fn call(&self, call: Call) -> io::Result<Reply> {
-        self.start(call).wait()
-    }
-
-    pub(crate) fn attr(&self, ino: Ino) -> io::Result<Attr> {
-        self.start(Call::GetAttr { ino }).attr()
+    pub(crate) fn stat(&self, ino: Ino) -> io::Result<Attr> {
+        self.attr(Call::GetAttr { ino })
     }
 
     /// The directory that holds `path`, and the name in it. Symbolic links are not followed.
@@ -77,7 +63,7 @@ impl Session {
     /// lstat(2).
     pub(crate) fn lookup(&self, path: &TreePath) -> io::Result<Attr> {
         if path.is_root() {
-            return self.attr(self.root);
+            return self.stat(self.root);
         }
         let (dir, name) = self.locate(path)?;
         self.start(Call::Lookup { dir, name }).attr()
@@ -85,36 +71,9 @@ impl Session {
 
     /// Opens a file or directory.
     pub(crate) fn open(&self, attr: &Attr, write: bool) -> io::Result<OpenFile> {
-        let (ino, is_directory) = (attr.ino, attr.kind == FileKind::Directory);
-        let flags = OpenFlags {
-            write,
-            ..OpenFlags::READ_WRITE
-        };
-        match self.call(if is_directory {
-            Call::OpenDir { ino }
-        } else {
-            Call::Open { ino, flags }
-        })? {
-            Reply::Opened(handle) => Ok(OpenFile {
-                session: self.clone(),
-                ino,
-                handle,
-                is_directory,
-            }),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Makes a [`Call::Create`].
-    pub(crate) fn create(&self, call: Call) -> io::Result<OpenFile> {
-        match self.call(call)? {
-            Reply::Created(Attr { ino, .. }, handle) => Ok(OpenFile {
-                session: self.clone(),
-                ino,
-                handle,
-                is_directory: false,
-            }),
-            _ => Err(unexpected()),
+        match attr.kind == FileKind::Directory {
+            true => self.open_dir(attr.ino),
+            false => self.open_file(attr.ino, write),
         }
     }
 
@@ -213,44 +172,6 @@ impl Session {
     }
 }
 
-impl PendingCall {
-    fn wait(self) -> io::Result<Reply> {
-        self.0
-            .recv()
-            .map_err(|_| io::Error::from(ErrorKind::NotConnected))?
-    }
-
-    /// Waits for attributes.
-    pub(crate) fn attr(self) -> io::Result<Attr> {
-        match self.wait()? {
-            Reply::Attr(attr) => Ok(attr),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Waits for data.
-    pub(crate) fn data(self) -> io::Result<bytes::Bytes> {
-        match self.wait()? {
-            Reply::Data(data) => Ok(data),
-            _ => Err(unexpected()),
-        }
-    }
-}
-
-impl Drop for OpenFile {
-    fn drop(&mut self) {
-        let (ino, handle) = (self.ino, self.handle);
-        self.session.start(match self.is_directory {
-            true => Call::ReleaseDir { handle },
-            false => Call::Release {
-                ino,
-                handle,
-                owner: None,
-            },
-        });
-    }
-}
-
 /// Turns the errors that prove a path's absence into `None`.
 pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -263,10 +184,6 @@ pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 fn is_absent_xattr(error: &io::Error) -> bool {
     error.get_ref().and_then(|it| it.downcast_ref()) == Some(&FsError::NoData)
-}
-
-pub(crate) fn unexpected() -> io::Error {
-    io::Error::other("unexpected response from the cluster")
 }
 
 fn to_io(error: FsError, waited: Duration) -> io::Error {

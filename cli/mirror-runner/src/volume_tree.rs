@@ -14,9 +14,10 @@ use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewIno
 use polyfs_schema::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, OpenFlags, RenameMode, Reply};
+use polyfs_transfer::volume::session::{OpenFile, unexpected};
 
 use crate::reader::{FileReader, version};
-use crate::session::{OpenFile, Session, if_present, unexpected};
+use crate::session::{Session, if_present};
 
 /// One more than the longest link target, so that the cluster refuses a longer one.
 const LINK_BYTES_LIMIT: u64 = 4096;
@@ -50,7 +51,7 @@ pub(crate) struct VolumeTree {
 
 impl VolumeTree {
     pub(crate) fn new(live: Session) -> io::Result<Self> {
-        let root = live.attr(live.root)?;
+        let root = live.stat(live.root)?;
         Ok(Self {
             live,
             default_owner: (root.uid, root.gid),
@@ -254,7 +255,7 @@ impl VolumeTree {
         };
         append(&file, upload, content)?;
         // Writing clears set-id bits, and a set-group-ID directory overrides the group.
-        self.apply(self.live.attr(file.ino)?, wanted)
+        self.apply(self.live.stat(file.ino)?, wanted)
     }
 
     fn apply(&self, mut attr: Attr, wanted: Attributes) -> io::Result<Attr> {

@@ -62,7 +62,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("briefcase", "collections mirror"),
     ("mirror", "collections threads schema"),
     ("remotes", "mirror threads"),
-    ("mirror-runner", "access briefcase cli-support client connect driver fuse master mirror net change-feed remotes runtime-tokio schema host"),
+    ("mirror-runner", "access briefcase cli-support client connect driver fuse master mirror net change-feed remotes runtime-tokio schema host transfer"),
     ("transfer", "collections driver schema"),
     ("acceptance", "processes tooling"),
     ("tooling", "processes"),

@@ -3,7 +3,7 @@
 //! The client's executor must run on another thread than the copy.
 
 mod reader;
-mod session;
+pub mod session;
 mod update;
 mod writer;
 

@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes};
 use polyfs_schema::attr::{Attr, FileKind, MODE_ALL};
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply, SeekWhat};
+use polyfs_schema::vfs::{Call, Handle, Reply, SeekWhat};
 
 use super::session::{OpenFile, Pending, Session, lost, unexpected};
 use crate::stream::PIECE_BYTES;
@@ -62,16 +62,8 @@ impl VolumeTree {
     }
 
     fn open_file(&self, attr: &Attr) -> io::Result<(Kind, Box<dyn Read>)> {
-        let flags = OpenFlags {
-            write: false,
-            ..OpenFlags::READ_WRITE
-        };
         let ino = attr.ino;
-        let mut data = FileData::new(OpenFile {
-            handle: self.0.handle(Call::Open { ino, flags })?,
-            session: self.0.clone(),
-            ino,
-        });
+        let mut data = FileData::new(self.0.open_file(ino, false)?);
         let layout = match attr.allocated >= attr.size {
             true => Layout::dense(attr.size),
             false => Layout::new(attr.size, chunk_extents(&data.file, attr.size)?),

@@ -9,7 +9,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply, XattrMode};
 use polyfs_schema::volume::VolumeOptions;
 
-use super::session::{OpenFile, Session, unexpected};
+use super::session::{OpenFile, Session};
 use crate::extract::Filesystem;
 use crate::{Entry, Kind, Metadata};
 
@@ -145,25 +145,13 @@ impl Filesystem for Destination {
                 ..OpenFlags::READ_WRITE
             },
         };
-        let Reply::Created(attr, handle) = self.session.call(call)? else {
-            return Err(unexpected());
-        };
-        Ok(OpenFile {
-            session: self.session.clone(),
-            ino: attr.ino,
-            handle,
-        })
+        self.session.create(call)
     }
 
     fn read(&self, &dir: &Ino, name: &[u8], length: u32) -> io::Result<Vec<u8>> {
         let name = name.to_vec();
         let ino = self.session.attr(Call::Lookup { dir, name })?.ino;
-        let flags = OpenFlags::READ_WRITE;
-        let file = OpenFile {
-            handle: self.session.handle(Call::Open { ino, flags })?,
-            session: self.session.clone(),
-            ino,
-        };
+        let file = self.session.open_file(ino, true)?;
         let call = Call::Read {
             ino,
             handle: file.handle,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{AllocateMode, Call, OpenFlags, RenameMode, Reply, XattrMode};
+use polyfs_schema::vfs::{AllocateMode, Call, RenameMode, Reply, XattrMode};
 
 use crate::Metadata;
 use crate::extract::Filesystem as _;
@@ -24,12 +24,7 @@ impl Destination {
     }
 
     pub(super) fn open(&self, ino: Ino) -> io::Result<OpenFile> {
-        let flags = OpenFlags::READ_WRITE;
-        Ok(OpenFile {
-            handle: self.session.handle(Call::Open { ino, flags })?,
-            session: self.session.clone(),
-            ino,
-        })
+        self.session.open_file(ino, true)
     }
 
     pub(super) fn punch(&self, file: &OpenFile, range: Range<u64>) -> io::Result<()> {
