@@ -36,7 +36,6 @@ mod tcp;
 mod timer_coalescing;
 mod tls;
 mod write_pacer;
-mod xattr;
 
 pub use allocator::Allocator;
 pub use disk::{FileDisk, TokioDir};
@@ -57,4 +56,3 @@ pub use tls::{
     Credentials, CredentialsError, KnownPeers, PlaintextPeers, Token, load_disk_keys, new_secret,
     parse_disk_keys, random_disk_key,
 };
-pub use xattr::set_xattr_at;

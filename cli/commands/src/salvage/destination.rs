@@ -10,19 +10,18 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{self, FchmodatFlags, Mode, SFlag, UtimensatFlags};
-use nix::sys::time::TimeSpec;
+use nix::sys::stat::{self, Mode, SFlag};
 use nix::unistd;
 use polyfs_cli_support::progress;
 use polyfs_daemon::offline::Sink;
 use polyfs_region::offline::InodeRecord;
 use polyfs_region::spill::Scratch;
-use polyfs_runtime_tokio::set_xattr_at;
-use polyfs_schema::attr::{self, Attr, FileKind};
+use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::place::Ino;
+use polyfs_transfer::Metadata;
+use polyfs_transfer::directory::Inode;
 use serde_json::{Value, json};
 
 use crate::reporter::Reporter;
@@ -195,58 +194,29 @@ impl Sink for Destination<'_> {
         )?)
     }
 
-    /// Tries every attribute, and returns the first failure. The owner comes first: chown clears set-ID bits and capabilities.
     fn finish(&mut self, name: &[u8], inode: &InodeRecord) -> io::Result<()> {
-        let Attr {
-            kind,
-            uid,
-            gid,
-            mut mode,
-            atime,
-            mtime,
-            ..
-        } = inode.attr;
-        self.work_done = self.work_done.saturating_add(work(&inode.attr));
+        let attr = &inode.attr;
+        self.work_done = self.work_done.saturating_add(work(attr));
         self.bar.set_position(self.work_done);
-        let left = self.left.take().filter(|_| kind == FileKind::Directory);
-        let (dir, name) = left
-            .as_ref()
-            .map_or((&self.current, name), |own| (own, &b"."[..]));
-        let mut owned = unistd::fchownat(
-            dir,
-            name,
-            Some(uid.into()),
-            Some(gid.into()),
-            AtFlags::AT_SYMLINK_NOFOLLOW,
-        );
-        if owned.is_err() {
-            mode = attr::without_set_id(kind, mode);
-        }
-        if owned == Err(Errno::EPERM) && !unistd::geteuid().is_root() {
-            self.totals.owners_changed += 1;
-            owned = Ok(());
-        }
-        let failed =
-            |what: &str, error: io::Error| io::Error::other(format!("cannot set {what}: {error}"));
-        let mut result = owned.map_err(|error| failed("the owner", error.into()));
-        for (key, value) in &inode.xattrs {
-            let set = set_xattr_at(dir.as_fd(), name, key, value);
-            result =
-                result.and(set.map_err(|error| failed(&format!("xattr {}", escaped(key)), error)));
-        }
-        let [atime, mtime] =
-            [atime, mtime].map(|time| TimeSpec::new(time.seconds, time.nanos.into()));
-        let set = stat::utimensat(dir, name, &atime, &mtime, UtimensatFlags::NoFollowSymlink);
-        result = result.and(set.map_err(|error| failed("the times", error.into())));
-        if kind != FileKind::Symlink {
-            let set = stat::fchmodat(
-                dir,
-                name,
-                Mode::from_bits_truncate(mode.into()),
-                FchmodatFlags::FollowSymlink,
-            );
-            result = result.and(set.map_err(|error| failed("the mode", error.into())));
-        }
+        let left = self
+            .left
+            .take()
+            .filter(|_| attr.kind == FileKind::Directory);
+        let target = match &left {
+            Some(dir) => Inode::Open(dir.as_fd()),
+            None => Inode::Named(&self.current, name),
+        };
+        let metadata = Metadata {
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            atime: attr.atime,
+            mtime: attr.mtime,
+            xattrs: inode.xattrs.iter().cloned().collect(),
+        };
+        let (is_owner_changed, result) =
+            target.apply_as_caller(&metadata, attr.kind != FileKind::Symlink);
+        self.totals.owners_changed += u64::from(is_owner_changed);
         result
     }
 

@@ -1,5 +1,6 @@
 //! Local directories as sources and sinks.
 
+mod attributes;
 mod reader;
 mod writer;
 
@@ -9,6 +10,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+pub use self::attributes::Inode;
 use crate::extract::Extractor;
 use crate::resume::Marker;
 use crate::walk::Walker;

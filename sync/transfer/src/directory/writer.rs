@@ -6,29 +6,23 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
-use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use polyfs_schema::acl::AclKind;
-use polyfs_schema::time::Timestamp;
-use rustix::fs::{
-    self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
-};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
-use super::{names_in, path_at};
+use super::attributes::{Inode, failed};
+use super::names_in;
 use crate::extract::Filesystem;
-use crate::problems::RefusedAttributes;
-use crate::{Entry, Kind, Loss, Metadata};
+use crate::{Entry, Kind, Metadata};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
-
-/// Linux has no extended attributes outside these.
-const NAMESPACES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system."];
 
 pub(super) struct Destination {
     root: Arc<OwnedFd>,
@@ -220,157 +214,6 @@ impl Filesystem for Destination {
         fs::syncfs(&*self.root)?;
         Ok(fs::fsync(&*self.root)?)
     }
-}
-
-/// An inode that was just created.
-#[derive(Clone, Copy)]
-enum Inode<'a> {
-    Open(BorrowedFd<'a>),
-    /// One that must not be opened.
-    Named(&'a OwnedFd, &'a [u8]),
-}
-
-impl Inode<'_> {
-    /// chown clears set-ID bits and capabilities, so it comes first. User attributes need write permission, and chmod
-    /// changes an ACL. A symbolic link has no mode: chmod would follow it.
-    ///
-    /// A refusal does not stop the other attributes.
-    fn apply(self, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
-        let Metadata {
-            uid, gid, mut mode, ..
-        } = *metadata;
-        let mut refusals = Refusals::default();
-        if let Err(error) = self.set_owner(Some(uid), gid) {
-            refusals.add(&format!("set the owner {uid}:{gid}"), error, !is_root());
-            // These bits would grant the caller's identity.
-            mode &= self.set_owner(None, gid).map_or(!0o6000, |()| !0o4000);
-        }
-        let set_mode = |mode: u16, refusals: &mut Refusals| {
-            let mode = Mode::from_raw_mode(mode.into());
-            let result = match self {
-                _ if !has_mode => Ok(()),
-                Self::Open(fd) => fs::fchmod(fd, mode),
-                Self::Named(dir, name) => fs::chmodat(dir, name, mode, AtFlags::empty()),
-            };
-            result.unwrap_or_else(|it| refusals.add("set the mode", it, needs_root(it)));
-        };
-        self.set_xattrs(metadata, None, &mut refusals);
-        set_mode(mode, &mut refusals);
-        if !self.set_xattrs(metadata, Some(AclKind::Access), &mut refusals) {
-            // The group's bits were the ACL's mask, which may grant more than the group had.
-            set_mode(mode & !0o070, &mut refusals);
-        }
-        self.set_xattrs(metadata, Some(AclKind::Default), &mut refusals);
-        let times = Timestamps {
-            last_access: timespec(metadata.atime),
-            last_modification: timespec(metadata.mtime),
-        };
-        match self {
-            Self::Open(fd) => fs::futimens(fd, &times),
-            Self::Named(dir, name) => fs::utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW),
-        }
-        .unwrap_or_else(|it| refusals.add("set the times", it, needs_root(it)));
-        refusals.into_result()
-    }
-
-    fn set_owner(self, uid: Option<u32>, gid: u32) -> Result<(), Errno> {
-        // As for chown(2), the highest ID leaves the present one.
-        let [uid, gid] = [uid, Some(gid)].map(|id| id.filter(|it| *it != u32::MAX));
-        let (uid, gid) = (uid.map(Uid::from_raw), gid.map(Gid::from_raw));
-        match self {
-            Self::Open(fd) => fs::fchown(fd, uid, gid),
-            Self::Named(dir, name) => fs::chownat(dir, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW),
-        }
-    }
-
-    /// Sets one ACL, or all attributes but the ACLs. Returns whether none was refused.
-    fn set_xattrs(
-        self,
-        metadata: &Metadata,
-        acl: Option<AclKind>,
-        refusals: &mut Refusals,
-    ) -> bool {
-        let (all, mut is_complete) = (metadata.xattrs.iter(), true);
-        for (key, value) in all.filter(|(key, _)| AclKind::of_xattr(key) == acl) {
-            let (key, flags) = (&key[..], XattrFlags::empty());
-            let result = match self {
-                Self::Open(fd) => fs::fsetxattr(fd, key, value, flags),
-                Self::Named(dir, name) => fs::lsetxattr(path_at(dir, name), key, value, flags),
-            };
-            if let Err(error) = result {
-                let is_foreign = !NAMESPACES.iter().any(|it| key.starts_with(it));
-                let action = format!("set {}", String::from_utf8_lossy(key));
-                refusals.add(&action, error, is_foreign || needs_root(error));
-                is_complete = false;
-            }
-        }
-        is_complete
-    }
-}
-
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
-fn needs_root(error: Errno) -> bool {
-    matches!(error, Errno::PERM | Errno::ACCESS) && !is_root()
-}
-
-/// The attributes that one inode did not get.
-#[derive(Default)]
-struct Refusals {
-    errors: Vec<io::Error>,
-    has_unexpected: bool,
-    /// An error of the whole filesystem.
-    failure: Option<io::Error>,
-}
-
-impl Refusals {
-    fn add(&mut self, action: &str, error: Errno, is_expected: bool) {
-        match error {
-            Errno::IO | Errno::ROFS | Errno::STALE | Errno::NOTCONN | Errno::DQUOT => {
-                self.failure = Some(failed(action, error))
-            }
-            _ => self.errors.push(failed(action, error)),
-        }
-        // ext4 also returns ENOSPC for attributes that exceed one block, so it concerns only this inode.
-        self.has_unexpected |= !is_expected || error == Errno::NOSPC;
-    }
-
-    fn into_result(self) -> io::Result<()> {
-        if let Some(failure) = self.failure {
-            return Err(failure);
-        }
-        let Some(first) = self.errors.first() else {
-            return Ok(());
-        };
-        let text = Vec::from_iter(self.errors.iter().map(ToString::to_string)).join("; ");
-        let loss = match self.has_unexpected {
-            true => Loss::Attributes,
-            false => Loss::Unsettable,
-        };
-        Err(io::Error::new(
-            first.kind(),
-            RefusedAttributes { text, loss },
-        ))
-    }
-}
-
-fn timespec(time: Timestamp) -> Timespec {
-    Timespec {
-        tv_sec: time.seconds,
-        tv_nsec: time.nanos.into(),
-    }
-}
-
-fn failed(action: &str, error: Errno) -> io::Error {
-    let advice = if needs_root(error) {
-        ", which needs root"
-    } else {
-        ""
-    };
-    let error = io::Error::from(error);
-    io::Error::new(error.kind(), format!("failed to {action}{advice}: {error}"))
 }
 
 #[cfg(test)]
