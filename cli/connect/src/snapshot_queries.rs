@@ -12,14 +12,11 @@ use polyfs_access::shard::ShardClient;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire::Reply;
 use polyfs_runtime_tokio::TokioRuntime;
-use polyfs_schema::ids::{NodeId, Renewal, SessionId};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Place;
-use polyfs_schema::request::{
-    Answer, Aside, DataReply, Header, Refusal, Request, RequestBody, Space,
-};
+use polyfs_schema::request::{Answer, DataReply, Header, Refusal, Request, RequestBody, Space};
 use polyfs_schema::snapshot::VolumeEra;
-use polyfs_schema::time::Timestamp;
 
 use crate::cluster::ClusterAccess;
 
@@ -124,15 +121,7 @@ impl Router {
         let line = regions.get(index)?;
         let in_turn = line.replicas.iter().cycle().nth(attempt / 2)?.node;
         let leader = line.leader.filter(|_| attempt.is_multiple_of(2));
-        let header = Header {
-            group: line.group,
-            epoch: line.epoch,
-            session: SessionId::CLUSTER,
-            renewal: Renewal(0),
-            slot: None,
-            seen: Timestamp::default(),
-            aside: Aside::default(),
-        };
+        let header = Header::of_cluster(line.group, line.epoch);
         let is_covered = line.space == space && line.places.contains(place);
         is_covered.then_some((header, leader.unwrap_or(in_turn)))
     }

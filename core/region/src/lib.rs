@@ -51,6 +51,7 @@ pub(crate) mod lock;
 pub mod lost;
 pub mod map;
 pub mod mem;
+mod observed;
 pub mod offline;
 pub mod old;
 pub mod old_pages;

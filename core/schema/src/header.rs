@@ -37,6 +37,22 @@ pub struct Header {
     pub aside: Aside,
 }
 
+impl Header {
+    /// The header of a request that a node or a tool makes, without a session.
+    #[must_use]
+    pub fn of_cluster(group: GroupId, epoch: Epoch) -> Self {
+        Self {
+            group,
+            epoch,
+            session: SessionId::CLUSTER,
+            renewal: Renewal(0),
+            slot: None,
+            seen: Timestamp::default(),
+            aside: Aside::default(),
+        }
+    }
+}
+
 /// The views that a client has suspended itself (P8). The leader must recall all other affected views before a change
 /// becomes visible.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -18,18 +18,18 @@ use polyfs_net::wire::{Call, Reply};
 use polyfs_region::leader::port::{Input, Token};
 use polyfs_schema::erasure::Layout;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
+use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::pool::PoolList;
 use polyfs_schema::request::{
-    Answer, Aside, ChunkName, ChunkState, DataOp, DataQuery, DataReply, Header, MetaOp, MetaQuery,
+    Answer, ChunkName, ChunkState, DataOp, DataQuery, DataReply, Header, MetaOp, MetaQuery,
     MetaReply, Refusal, Request, RequestBody, Space,
 };
 use polyfs_schema::shard::Reader;
 use polyfs_schema::snapshot::VolumeEra;
-use polyfs_schema::time::{Instant, Timestamp};
+use polyfs_schema::time::Instant;
 use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
 use polyfs_schema::volume::{VolumeOp, VolumeReply, VolumeRequest};
 
@@ -401,15 +401,7 @@ impl<R: Runtime> Router<R> {
         line: &RegionLine,
         body: RequestBody,
     ) -> Option<(Answer, Bytes)> {
-        let header = Header {
-            group: line.group,
-            epoch: line.epoch,
-            session: SessionId::CLUSTER,
-            renewal: Renewal(0),
-            slot: None,
-            seen: Timestamp::default(),
-            aside: Aside::default(),
-        };
+        let header = Header::of_cluster(line.group, line.epoch);
         let request = Request { header, body };
 
         let reply = async move {

@@ -2,21 +2,21 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use polyfs_collections::SortedSet;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::feed::{Link, LoggedChange, Writer};
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
-use polyfs_schema::request::{ChunkName, MetaOp};
+use polyfs_schema::request::MetaOp;
 use polyfs_schema::stored::Stored as _;
 
 use super::{log, marks};
 use crate::entry::Entry;
 use crate::inode::{self, Inode};
+use crate::observed::Observed;
 use crate::volume_boundary::volume_of;
 
 /// Runs `apply`, and logs what it changes in watched volumes.
@@ -30,12 +30,12 @@ pub(crate) fn logged(
     {
         return apply(state);
     }
-    let mut recorder = Recorder {
+    let mut effects = Effects::default();
+    let applied = apply(&mut Observed {
         state,
-        effects: Effects::default(),
-    };
-    let applied = apply(&mut recorder)?;
-    recorder.effects.commit(recorder.state, command)?;
+        observe: &mut |state, key, value| effects.observe(state, key, value),
+    })?;
+    effects.commit(state, command)?;
     Ok(applied)
 }
 
@@ -147,58 +147,5 @@ impl Effects {
             }
         }
         Ok(())
-    }
-}
-
-struct Recorder<'a> {
-    state: &'a mut dyn Kv,
-    effects: Effects,
-}
-
-impl KvRead for Recorder<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.state.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        self.state.scan(from, to, limit)
-    }
-
-    fn read_chunk(
-        &self,
-        chunk: &ChunkName,
-        offset: u32,
-        len: u32,
-    ) -> Result<Option<Bytes>, KvError> {
-        self.state.read_chunk(chunk, offset, len)
-    }
-}
-
-impl Kv for Recorder<'_> {
-    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        self.effects.observe(self.state, key, Some(value))?;
-        self.state.put(key, value)
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
-        self.effects.observe(self.state, key, None)?;
-        self.state.delete(key)
-    }
-
-    fn write_chunk(
-        &mut self,
-        chunk: &ChunkName,
-        offset: u32,
-        payload: &Bytes,
-    ) -> Result<(), KvError> {
-        self.state.write_chunk(chunk, offset, payload)
-    }
-
-    fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
-        self.state.zero_chunk(chunk, offset, len)
-    }
-
-    fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
-        self.state.delete_chunk(chunk)
     }
 }

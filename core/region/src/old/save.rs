@@ -6,16 +6,16 @@ use bytes::Bytes;
 use polyfs_collections::Entry;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::records::{Fragment, Inode};
-use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::OldRecord;
 use polyfs_schema::stored::Stored as _;
 
 use super::version;
 use crate::era::{self, RegionEra};
+use crate::observed::Observed;
 use crate::volume_boundary::volume_of;
 
 /// With this many era records, a region assumes that one has a snapshot rather than read them all for each entry.
@@ -33,12 +33,17 @@ pub(crate) fn preserving<T>(
     if eras.len() < ERAS_CHECKED && eras.iter().all(|(_, it)| it.newest_snapshot().is_none()) {
         return change(state);
     }
-    let mut recorder = Recorder {
+    let mut before = Before::new();
+    let result = change(&mut Observed {
         state,
-        before: Before::new(),
-    };
-    let result = change(&mut recorder)?;
-    save_all(recorder.state, recorder.before, eras.into_iter().collect())?;
+        observe: &mut |state, key, _| {
+            if version::is_versioned(key) && !before.contains_key(key) {
+                before.insert(key.to_vec(), state.get(key)?);
+            }
+            Ok(())
+        },
+    })?;
+    save_all(state, before, eras.into_iter().collect())?;
     Ok(result)
 }
 
@@ -103,68 +108,5 @@ fn save(
         // A file that comes and goes between two snapshots leaves nothing.
         [(key, value)] if current.is_none() && *value == absence.to_stored() => state.delete(key),
         _ => Ok(()),
-    }
-}
-
-/// Passes changes through, and remembers what they replace.
-struct Recorder<'a> {
-    state: &'a mut dyn Kv,
-    before: Before,
-}
-
-impl Recorder<'_> {
-    fn remember(&mut self, key: &[u8]) -> Result<(), KvError> {
-        if version::is_versioned(key) && !self.before.contains_key(key) {
-            self.before.insert(key.to_vec(), self.state.get(key)?);
-        }
-        Ok(())
-    }
-}
-
-impl KvRead for Recorder<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.state.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        self.state.scan(from, to, limit)
-    }
-
-    fn read_chunk(
-        &self,
-        chunk: &ChunkName,
-        offset: u32,
-        len: u32,
-    ) -> Result<Option<Bytes>, KvError> {
-        self.state.read_chunk(chunk, offset, len)
-    }
-}
-
-impl Kv for Recorder<'_> {
-    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        self.remember(key)?;
-        self.state.put(key, value)
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
-        self.remember(key)?;
-        self.state.delete(key)
-    }
-
-    fn write_chunk(
-        &mut self,
-        chunk: &ChunkName,
-        offset: u32,
-        payload: &Bytes,
-    ) -> Result<(), KvError> {
-        self.state.write_chunk(chunk, offset, payload)
-    }
-
-    fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
-        self.state.zero_chunk(chunk, offset, len)
-    }
-
-    fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
-        self.state.delete_chunk(chunk)
     }
 }

@@ -11,7 +11,7 @@ use polyfs_net::wire::Reply;
 use polyfs_region::{audit, lost};
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{Fence, Renewal, SessionId, VolumeId};
+use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
@@ -20,10 +20,9 @@ use polyfs_schema::place::{Ino, PLACES, Place, Places};
 use polyfs_schema::pool::PoolList;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
-    Answer, Aside, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply,
-    Refusal, Request, RequestBody, Space,
+    Answer, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply, Refusal,
+    Request, RequestBody, Space,
 };
-use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Borrower, Origin};
 
 use super::volumes::Volumes;
@@ -275,15 +274,7 @@ impl<R: Runtime> Reader<R> {
                 self.fetch_map().await?;
                 continue;
             };
-            let header = Header {
-                group: line.group,
-                epoch: line.epoch,
-                session: SessionId::CLUSTER,
-                renewal: Renewal(0),
-                slot: None,
-                seen: Timestamp::default(),
-                aside: Aside::default(),
-            };
+            let header = Header::of_cluster(line.group, line.epoch);
             let (places, body) = (line.places, body(line.places));
             let body = match self.snapshot {
                 Some(id) => RequestBody::AtSnapshot(id, body.into()),
