@@ -206,6 +206,7 @@ impl Tree {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one match over all calls")]
     fn carry_out(
         &mut self,
         client: ClientId,

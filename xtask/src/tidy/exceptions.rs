@@ -17,8 +17,6 @@ const FILE: &str = "xtask/tidy-exceptions.toml";
 #[serde(deny_unknown_fields)]
 struct List {
     #[serde(default)]
-    function: Vec<Function>,
-    #[serde(default)]
     cycle: Vec<Cycle>,
 }
 
@@ -28,18 +26,6 @@ struct List {
 struct Cycle {
     folder: String,
     modules: usize,
-    reason: String,
-    #[serde(skip)]
-    used: bool,
-}
-
-/// A function that is longer than the rule allows.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Function {
-    file: String,
-    name: String,
-    lines: usize,
     reason: String,
     #[serde(skip)]
     used: bool,
@@ -63,17 +49,6 @@ impl Exceptions {
         Ok(Self(toml::from_str(text).context(FILE)?))
     }
 
-    /// How many lines that function may have, if it is listed.
-    pub(super) fn function(&mut self, file: &str, name: &str) -> Option<usize> {
-        let entry = self
-            .0
-            .function
-            .iter_mut()
-            .find(|entry| entry.file == file && entry.name == name)?;
-        entry.used = true;
-        Some(entry.lines)
-    }
-
     /// How many modules an import cycle in that folder may have, if it is listed.
     pub(super) fn cycle(&mut self, folder: &str) -> Option<usize> {
         let entry = self
@@ -87,20 +62,10 @@ impl Exceptions {
 
     /// Entries that nothing needed, and those without a reason.
     pub(super) fn report_unused(&self, findings: &mut Vec<Finding>) {
-        let functions = self
-            .0
-            .function
-            .iter()
-            .map(|it| (format!("{} in {}", it.name, it.file), it.used, &it.reason));
-        let cycles = self
-            .0
-            .cycle
-            .iter()
-            .map(|it| (format!("the cycle in {}", it.folder), it.used, &it.reason));
-        for (name, used, reason) in functions.chain(cycles) {
-            let advice = if !used {
+        for cycle in &self.0.cycle {
+            let advice = if !cycle.used {
                 "is no longer too long, or gone: delete its exception"
-            } else if reason.trim().is_empty() {
+            } else if cycle.reason.trim().is_empty() {
                 "needs a reason for its exception"
             } else {
                 continue;
@@ -108,7 +73,7 @@ impl Exceptions {
             findings.push(Finding {
                 file: FILE.to_owned(),
                 line: 1,
-                text: format!("{name} {advice}"),
+                text: format!("the cycle in {} {advice}", cycle.folder),
             });
         }
     }

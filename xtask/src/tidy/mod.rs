@@ -111,7 +111,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
         schema::check(source, &mut findings);
         names::check(source, &mut findings);
         targets::check(workspace, source, &mut findings);
-        source::check(source, &mut exceptions, &mut findings);
+        source::check(source, &mut findings);
     }
     exceptions.report_unused(&mut findings);
     for finding in &findings {

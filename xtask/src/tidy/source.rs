@@ -1,28 +1,21 @@
-//! Rules about the shape of a file: its header, its length, the length of its functions, its name, its marks.
+//! Rules about the shape of a file: its header, its length, its name, its marks.
 
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 
-use super::exceptions::Exceptions;
 use super::{Finding, Source};
 
 const FILE_LINES_MAX: usize = 800;
-const FUNCTION_LINES_MAX: usize = 100;
 /// A module of such a name owns nothing in particular.
 const EMPTY_NAMES: &[&str] = &["utils", "util", "manager", "helper", "helpers", "misc"];
 
 /// Checks one file.
-pub(super) fn check(source: &Source, exceptions: &mut Exceptions, findings: &mut Vec<Finding>) {
+pub(super) fn check(source: &Source, findings: &mut Vec<Finding>) {
     header(source, findings);
     length(source, findings);
     name(source, findings);
     marks(source, findings);
-    let mut functions = Functions {
-        source,
-        exceptions,
-        findings,
-    };
-    functions.visit_file(&source.syntax);
+    Items { source, findings }.visit_file(&source.syntax);
 }
 
 fn header(source: &Source, findings: &mut Vec<Finding>) {
@@ -79,52 +72,12 @@ fn marks(source: &Source, findings: &mut Vec<Finding>) {
     }
 }
 
-struct Functions<'a> {
+struct Items<'a> {
     source: &'a Source,
-    exceptions: &'a mut Exceptions,
     findings: &'a mut Vec<Finding>,
 }
 
-impl Functions<'_> {
-    fn check(&mut self, signature: &syn::Signature, block: &syn::Block) {
-        let first = signature.span().start().line;
-        let lines = block.span().end().line + 1 - first;
-        if lines <= FUNCTION_LINES_MAX {
-            return;
-        }
-        let name = signature.ident.to_string();
-        let allowed = self.exceptions.function(&self.source.path, &name);
-        if lines > allowed.unwrap_or(FUNCTION_LINES_MAX) {
-            self.findings.push(self.source.at(
-                first,
-                format!(
-                    "{name} has {lines} lines, at most {}: split it, or list it with a reason in \
-                     xtask/tidy-exceptions.toml",
-                    allowed.unwrap_or(FUNCTION_LINES_MAX)
-                ),
-            ));
-        }
-    }
-}
-
-impl<'ast> Visit<'ast> for Functions<'_> {
-    fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
-        self.check(&item.sig, &item.block);
-        visit::visit_item_fn(self, item);
-    }
-
-    fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
-        self.check(&item.sig, &item.block);
-        visit::visit_impl_item_fn(self, item);
-    }
-
-    fn visit_trait_item_fn(&mut self, item: &'ast syn::TraitItemFn) {
-        if let Some(block) = &item.default {
-            self.check(&item.sig, block);
-        }
-        visit::visit_trait_item_fn(self, item);
-    }
-
+impl<'ast> Visit<'ast> for Items<'_> {
     fn visit_macro(&mut self, call: &'ast syn::Macro) {
         let words = Vec::from_iter(call.path.segments.iter().map(|it| it.ident.to_string()));
         if let [path @ .., level] = words.as_slice()
@@ -155,34 +108,25 @@ impl<'ast> Visit<'ast> for Functions<'_> {
 mod tests {
     use super::*;
 
-    fn findings(path: &str, text: &str, exceptions: &str) -> Vec<String> {
+    fn findings(path: &str, text: &str) -> Vec<String> {
         let source = Source::parse(path.to_owned(), text.to_owned()).unwrap();
-        let mut exceptions = Exceptions::parse(exceptions).unwrap();
         let mut findings = Vec::new();
-        check(&source, &mut exceptions, &mut findings);
-        exceptions.report_unused(&mut findings);
+        check(&source, &mut findings);
         findings.iter().map(ToString::to_string).collect()
-    }
-
-    fn long_function(lines: usize) -> String {
-        format!(
-            "//! Owns.\nfn long() {{\n{}}}\n",
-            "    ();\n".repeat(lines - 2)
-        )
     }
 
     #[test]
     fn an_event_that_is_compiled_out_is_reported() {
         let text =
             "//! A.\nfn a() { tracing::debug!(1); tracing::info!(1); polyfs_log::debug!(1); }";
-        let found = findings("a/src/lib.rs", text, "");
+        let found = findings("a/src/lib.rs", text);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("use polyfs_log::debug!"));
     }
 
     #[test]
     fn a_plain_module_passes() {
-        assert!(findings("core/src/a.rs", "//! Owns a.\nfn f() {}\n", "").is_empty());
+        assert!(findings("core/src/a.rs", "//! Owns a.\nfn f() {}\n").is_empty());
     }
 
     #[test]
@@ -193,23 +137,11 @@ mod tests {
             "DO",
             "\n".repeat(900)
         );
-        let found = findings("core/src/utils.rs", &text, "");
+        let found = findings("core/src/utils.rs", &text);
         assert_eq!(found.len(), 4, "{found:#?}");
         assert!(found[0].starts_with("core/src/utils.rs:1: begin with"));
         assert!(found[1].contains("901 lines"));
         assert!(found[2].contains("`utils`"));
         assert!(found[3].starts_with("core/src/utils.rs:1: "));
-    }
-
-    #[test]
-    fn a_long_function_needs_an_exception_that_fits_and_is_needed() {
-        let entry = |lines: usize| {
-            format!("[[function]]\nfile='a.rs'\nname='long'\nlines={lines}\nreason='a table'\n")
-        };
-        assert!(findings("a.rs", &long_function(100), "").is_empty());
-        assert_eq!(findings("a.rs", &long_function(101), "").len(), 1);
-        assert!(findings("a.rs", &long_function(120), &entry(120)).is_empty());
-        assert_eq!(findings("a.rs", &long_function(121), &entry(120)).len(), 1);
-        assert_eq!(findings("a.rs", &long_function(90), &entry(120)).len(), 1);
     }
 }
