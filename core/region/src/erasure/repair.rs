@@ -158,9 +158,7 @@ impl<'a> RepairRules<'a> {
 
     /// Moves shards out of crowded zones. If that cannot suffice, it narrows the block once no more nodes are expected.
     fn spread(&self, layout: &Layout, is_deleted: bool) -> Option<Remedy> {
-        if self.safe_width.is_none() {
-            return None;
-        }
+        self.safe_width?;
         let mut nodes = Vec::from_iter(layout.shards.iter().map(|it| it.node));
         let (mut targets, mut is_crowded) = (Vec::new(), false);
         for (index, shard) in (0..).zip(&layout.shards) {
