@@ -109,7 +109,11 @@ fn fetch(scripts: &Path, kernel: &Kernel) -> Result<Option<PathBuf>> {
     if kernel.optional && finished.status.and_then(|status| status.code()) == Some(UNAVAILABLE) {
         return Ok(None);
     }
-    ensure!(finished.success(), "cannot fetch the kernel `{}`", kernel.version);
+    ensure!(
+        finished.success(),
+        "cannot fetch the kernel `{}`",
+        kernel.version
+    );
     Ok(Some(directory.join("root")))
 }
 
