@@ -19,6 +19,8 @@ use crate::options::{EXCLUSIVE, PRESET, imply_exclusive};
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The most files that are read through `include` for each file of the project. This also ends cycles.
 const INCLUDES_MAX: usize = 64;
+/// The keys of a volume in the Compose specification, apart from extensions.
+const VOLUME_KEYS: [&str; 5] = ["name", "driver", "driver_opts", "external", "labels"];
 
 /// A Compose container's use of one volume.
 pub(super) struct VolumeUse {
@@ -43,8 +45,8 @@ struct ComposeFile {
 struct Declaration {
     name: Option<String>,
     options: BTreeMap<String, String>,
-    /// Whether the project leaves its options to others.
-    is_external: bool,
+    /// False if the project leaves its options to others, and `None` if only a service names it.
+    is_own: Option<bool>,
     /// Whether the service mounts it where the container has the volume.
     is_at_target: bool,
 }
@@ -55,7 +57,7 @@ struct Project {
     declarations: BTreeMap<String, Declaration>,
     /// When the last of them was changed, since the Unix epoch.
     modified_ms: u64,
-    /// Why some were not read.
+    /// Why some were not read, or not understood.
     errors: Vec<String>,
 }
 
@@ -105,13 +107,14 @@ impl VolumeUse {
         })
     }
 
-    /// The volume's options, and when the files were last changed. `None` unless all of them can be read.
+    /// The volume's options, and when the files were last changed. `None` unless all of them are understood, because
+    /// an option that is missing here returns to its default.
     pub(super) fn options(&self, host_root: &Path) -> Option<(Options, u64)> {
         let project = Some(self.read_all(host_root)).filter(|it| it.errors.is_empty())?;
         let (_, found) = project
             .declarations
             .iter()
-            .find(|(key, it)| self.matches(key, it) && !it.is_external)?;
+            .find(|(key, it)| self.matches(key, it) && it.is_own == Some(true))?;
         let mut options = Options::new();
         for (key, value) in &found.options {
             add_option(&mut options, key, (!value.contains('$')).then_some(value));
@@ -134,6 +137,10 @@ impl VolumeUse {
             Ok(loaded) => loaded,
             Err(error) => return project.errors.push(format!("cannot read {path}: {error}")),
         };
+        if !is_understood(&yaml) {
+            let error = format!("{path} does not follow the Compose specification");
+            project.errors.push(error);
+        }
         let entries = yaml["include"].as_sequence().into_iter().flatten();
         for next in entries.flat_map(|entry| included(entry, &file.directory)) {
             *count += 1;
@@ -159,9 +166,10 @@ impl VolumeUse {
             if is_replaced(volume) || is_replaced(options) {
                 entry.options.clear();
             }
-            if let Some(value) = volume.get("external") {
-                entry.is_external = text(value).as_deref() != Some("false");
-            }
+            entry.is_own = match volume.get("external") {
+                Some(value) => Some(text(value).as_deref() == Some("false")),
+                None => entry.is_own.or(Some(true)),
+            };
             entry.name = text(&volume["name"]).or(entry.name.take());
             for (key, value) in options.as_mapping().into_iter().flatten() {
                 let key = text(key).unwrap_or_default();
@@ -234,10 +242,45 @@ fn load(host_root: &Path, path: &Path) -> Result<(Yaml, u64)> {
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     // The parser's message could quote a password.
     let parsed = serde_yaml_ng::from_slice(&bytes).and_then(|mut yaml: Yaml| {
-        yaml.apply_merge()?;
+        apply_merges(&mut yaml)?;
         Ok((yaml, modified_ms))
     });
     parsed.map_err(|_| anyhow::anyhow!("it is not one valid YAML document"))
+}
+
+/// Resolves `<<` from the inside out. The library resolves one level, but a merged mapping may merge another.
+fn apply_merges(yaml: &mut Yaml) -> serde_yaml_ng::Result<()> {
+    match yaml {
+        Yaml::Mapping(mapping) => {
+            mapping.values_mut().try_for_each(apply_merges)?;
+            match mapping.contains_key("<<") {
+                true => yaml.apply_merge(),
+                false => Ok(()),
+            }
+        }
+        Yaml::Sequence(items) => items.iter_mut().try_for_each(apply_merges),
+        Yaml::Tagged(tagged) => apply_merges(&mut tagged.value),
+        _ => Ok(()),
+    }
+}
+
+/// Whether every part that can give a volume an option has a known form.
+fn is_understood(file: &Yaml) -> bool {
+    fn all(value: &Yaml, is_known: impl Fn(&str, &Yaml) -> bool) -> bool {
+        let mut entries = value.as_mapping().into_iter().flatten();
+        (value.is_null() || value.is_mapping() || has_tag(value, "reset"))
+            && entries.all(|(key, it)| text(key).is_some_and(|key| is_known(&key, it)))
+    }
+    let is_option = |_: &str, value: &Yaml| text(value).is_some() || has_tag(value, "reset");
+    let is_field = |key: &str, value: &Yaml| match key {
+        "driver_opts" => all(value, is_option),
+        _ => VOLUME_KEYS.contains(&key) || key.starts_with("x-"),
+    };
+    let has_files = |entry| !included(entry, Path::new("")).is_empty();
+    let includes = file["include"].as_sequence();
+    file.is_mapping()
+        && includes.map_or(file["include"].is_null(), |it| it.iter().all(has_files))
+        && all(&file["volumes"], |_, volume| all(volume, is_field))
 }
 
 /// Resolves absolute symbolic links as the host does, which needs Linux 5.6.
@@ -425,5 +468,53 @@ mod tests {
         let config = container("shop_db", "/absent,/fifo,/,link.yml");
         let found = VolumeUse::of(&config, "shop_db").unwrap();
         assert!(found.asks_for_exclusive(root.path()));
+    }
+
+    /// The options of `shop_db` in a project with these files.
+    fn options_in(files: &[&str]) -> Option<serde_json::Value> {
+        let root = tempfile::tempdir().unwrap();
+        let names = Vec::from_iter((0..files.len()).map(|index| index.to_string()));
+        for (name, text) in names.iter().zip(files) {
+            fs::write(root.path().join(name), text).unwrap();
+        }
+        let found = VolumeUse::of(&container("shop_db", &names.join(",")), "shop_db").unwrap();
+        Some(json!(found.options(root.path())?.0))
+    }
+
+    #[test]
+    fn anchors_merge_at_every_level_and_the_earlier_one_wins() {
+        let file = "
+x-a: &a {size: a, files: a}
+x-b: &b {<<: *a, files: b, timeout: b}
+x-c: &c {size: c, disks: c}
+x-d: &d {<<: *c}
+x-volume: &volume {driver_opts: {<<: [*b, *d], timeout: own}}
+x-same: &same {<<: *volume}
+volumes: {db: {<<: *same}}";
+        assert_eq!(
+            options_in(&[file]).unwrap(),
+            json!({"size": ["a"], "files": ["b"], "timeout": ["own"], "disks": ["c"]})
+        );
+    }
+
+    #[test]
+    fn a_file_that_is_not_understood_deletes_no_option() {
+        let plain = "volumes: {db: , other: {x-note: 1, driver_opts: !reset null}}";
+        assert_eq!(options_in(&[plain]), Some(json!({})));
+        for text in [
+            "",
+            "volumes: [db]",
+            "volumes: {db: 7}",
+            "volumes: {db: {driver_opt: {size: 1G}}}",
+            "volumes: {db: {driver_opts: $OPTIONS}}",
+            "volumes: {db: {driver_opts: [size=1G]}}",
+            "volumes: {db: {driver_opts: {size: }}}",
+            "include: more.yml",
+            "include: [{url: more.yml}]",
+        ] {
+            assert_eq!(options_in(&[plain, text]), None, "{text}");
+        }
+        let truncated = "services: {postgres: {volumes: ['db:/data']}}";
+        assert_eq!(options_in(&[truncated]), None);
     }
 }
