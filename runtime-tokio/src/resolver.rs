@@ -4,6 +4,7 @@
 //! callers get the last known addresses, and a name without any is sent to all [`nameservers`] at once.
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
@@ -48,8 +49,9 @@ impl State {
     fn finish(&mut self, result: io::Result<Vec<SocketAddr>>, took: Duration) {
         (self.in_flight, self.is_slow) = (false, took >= SLOW);
         self.error = result.as_ref().err().map(ToString::to_string);
-        // A timeout does not show that the name is gone.
-        if result.is_ok() || !self.is_slow {
+        // After a nameserver's timeout, another source in nsswitch.conf(5) may report the name as unknown.
+        let is_gone = !self.is_slow && result.as_ref().is_err_and(is_unknown_name);
+        if result.is_ok() || is_gone {
             self.addresses = result.unwrap_or_default();
             self.unresponsive.retain(|old| self.addresses.contains(old));
         }
@@ -67,6 +69,19 @@ impl State {
         addresses.sort_by_key(|address| self.unresponsive.iter().position(|bad| bad == address));
         Ok(addresses)
     }
+}
+
+/// Whether a lookup has shown that the name has no address. The standard library keeps only the text of that error.
+fn is_unknown_name(error: &io::Error) -> bool {
+    let (text, codes) = (error.to_string(), [libc::EAI_NONAME, libc::EAI_NODATA]);
+    codes.into_iter().any(|it| text.ends_with(&describe(it)))
+}
+
+#[expect(unsafe_code, reason = "no crate in the build wraps gai_strerror(3)")]
+fn describe(code: libc::c_int) -> String {
+    // SAFETY: for any code, it returns a static string that ends with NUL.
+    let text = unsafe { CStr::from_ptr(libc::gai_strerror(code)) };
+    text.to_string_lossy().into()
 }
 
 impl Host {
@@ -206,19 +221,24 @@ mod tests {
     }
 
     #[test]
-    fn known_addresses_outlast_a_timeout_but_not_a_new_answer() {
-        let (mut state, failed) = (State::default(), || Err(io::Error::other("failed")));
+    fn known_addresses_outlast_a_failure_but_not_a_new_answer() {
+        let (mut state, failed) = (State::default(), |code| {
+            Err(io::Error::other(describe(code)))
+        });
         state.finish(Ok(vec![at(1)]), Duration::ZERO);
         state.in_flight = true;
         assert!(!state.can_answer());
-        state.finish(failed(), SLOW);
+        state.finish(failed(libc::EAI_NONAME), SLOW);
         state.in_flight = true;
         assert!(state.can_answer());
         assert_eq!(state.answer(), Ok(vec![at(1)]));
         state.finish(Ok(vec![at(2)]), SLOW);
-        assert_eq!(state.answer(), Ok(vec![at(2)]));
-        state.finish(failed(), Duration::ZERO);
-        assert_eq!(state.answer(), Err("failed".into()));
+        for code in [libc::EAI_AGAIN, libc::EAI_FAIL, libc::EAI_SYSTEM] {
+            state.finish(failed(code), Duration::ZERO);
+            assert_eq!(state.answer(), Ok(vec![at(2)]));
+        }
+        state.finish(failed(libc::EAI_NONAME), Duration::ZERO);
+        assert_eq!(state.answer(), Err(describe(libc::EAI_NONAME)));
     }
 
     #[test]
