@@ -47,6 +47,8 @@ pub struct Pruned {
     pub retired_bytes: u64,
     /// The size of the packs that this run deleted.
     pub deleted_bytes: u64,
+    /// The size of the packs that this run deleted, but that a versioned bucket keeps. They are not in `deleted_bytes`.
+    pub noncurrent_bytes: u64,
 }
 
 /// A list of packs with its path. The list is `None` if it is damaged.
@@ -126,7 +128,11 @@ impl Pruner<'_> {
             repository.store.remove(&self.obsolete)?;
             self.delete(&mut deleting)?;
         }
-        self.result.deleted_bytes = deleting.iter().filter_map(|it| sizes.remove(it)).sum();
+        let bytes = deleting.iter().filter_map(|it| sizes.remove(it)).sum();
+        match repository.store.keeps_removed_files() {
+            true => self.result.noncurrent_bytes = bytes,
+            false => self.result.deleted_bytes = bytes,
+        }
         self.result.retired_bytes = unused.iter().filter_map(|it| sizes.get(it)).sum();
         // Another process may still delete the packs of its exclusion, so that stays as long as they do.
         for (path, entry, list) in exclusions {

@@ -65,6 +65,10 @@ impl Store {
         begun.map_err(|cause| Error::Target("reach the target".into(), cause))
     }
 
+    pub(crate) fn keeps_removed_files(&self) -> bool {
+        self.remote.keeps_removed_files()
+    }
+
     /// Lets the target be unmounted.
     pub(crate) fn disconnect(&self) {
         self.remote.end();

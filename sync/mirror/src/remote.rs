@@ -275,6 +275,11 @@ pub trait Remote: Send + Sync {
     /// Ends a round, also a failed one: releases what would prevent an unmount.
     fn end(&self) {}
 
+    /// Whether a removal has shown that the tree keeps the content of removed files, as a versioned bucket does.
+    fn keeps_removed_files(&self) -> bool {
+        false
+    }
+
     /// Fails, with the reason, if the tree cannot store such an entry. Does no I/O.
     fn accepts(&self, _path: &TreePath, _kind: Kind) -> io::Result<()> {
         Ok(())

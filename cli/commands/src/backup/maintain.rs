@@ -105,6 +105,7 @@ pub(super) fn describe(pruned: &Pruned, is_dry_run: bool) -> (Value, String) {
         "removed": Value::from_iter(pruned.removed.iter().map(to_json)),
         "retired_bytes": pruned.retired_bytes,
         "deleted_bytes": pruned.deleted_bytes,
+        "noncurrent_bytes": pruned.noncurrent_bytes,
     });
     let (removed, deleted) = match is_dry_run {
         true => ("would remove", "would delete"),
@@ -124,5 +125,30 @@ pub(super) fn describe(pruned: &Pruned, is_dry_run: bool) -> (Value, String) {
         let retired = bytes(pruned.retired_bytes);
         text += &format!("; a prune after the grace period deletes another {retired}");
     }
+    if pruned.noncurrent_bytes > 0 {
+        text += &format!(
+            "\nthe bucket is versioned, so it keeps {} of pruned data until a lifecycle rule expires noncurrent versions",
+            bytes(pruned.noncurrent_bytes)
+        );
+    }
     (json, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_that_a_versioned_bucket_keeps_is_not_called_deleted() {
+        let pruned = Pruned {
+            noncurrent_bytes: 30 << 20,
+            ..Pruned::default()
+        };
+        let (json, text) = describe(&pruned, false);
+        assert_eq!(json["noncurrent_bytes"], 30 << 20);
+        assert!(
+            text.contains("deleted 0 B") && text.contains("keeps 30 MiB"),
+            "{text}"
+        );
+    }
 }

@@ -54,6 +54,8 @@ pub(super) struct Bucket {
     lacks_if_match: AtomicBool,
     /// Whether `If-Match` last worked without quotes. Ceph RGW needs that, and Cloudflare R2 refuses it.
     wants_bare_tags: AtomicBool,
+    /// Whether a deletion has only added a delete marker.
+    pub is_versioned: AtomicBool,
     /// Locked while it is in use.
     probe_key: Mutex<String>,
 }
@@ -85,6 +87,7 @@ impl Bucket {
             lacks_if_none_match: AtomicBool::new(false),
             lacks_if_match: AtomicBool::new(false),
             wants_bare_tags: AtomicBool::new(false),
+            is_versioned: AtomicBool::new(false),
             probe_key: Mutex::new(probe_key),
         }
     }
@@ -301,7 +304,11 @@ impl Bucket {
             ..Request::new(Method::DELETE, key)
         };
         check()?;
-        if_exists(self.client.send(&request).map_err(io::Error::from)).map(drop)
+        let response = if_exists(self.client.send(&request).map_err(io::Error::from))?;
+        if response.is_some_and(|it| header(it.headers(), "x-amz-delete-marker") == "true") {
+            self.is_versioned.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }
 

@@ -191,6 +191,12 @@ impl Remote for S3 {
         Ok(())
     }
 
+    fn keeps_removed_files(&self) -> bool {
+        self.bucket
+            .is_versioned
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn accepts(&self, path: &TreePath, _: Kind) -> io::Result<()> {
         if self.layout.key(path)?.len() > MAX_KEY_BYTES {
             return Err(error(

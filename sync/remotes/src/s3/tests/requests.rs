@@ -357,3 +357,19 @@ fn a_range_is_requested_with_its_end() {
     let ranges = Vec::from_iter(log.iter().map(|it| &it.headers["range"]));
     assert_eq!(ranges, ["bytes=0-2", "bytes=4-9"]);
 }
+
+#[test]
+fn a_delete_marker_shows_that_the_bucket_keeps_removed_files() {
+    let server = Server::start();
+    let s3 = server.remote();
+    s3.remove_file(&path("f")).unwrap();
+    assert!(!s3.keeps_removed_files());
+    server.set_hook(|_, _| {
+        let mut response = Response::new(204, "");
+        let headers = &mut response.headers;
+        headers.insert("x-amz-delete-marker".into(), "true".into());
+        Some(response)
+    });
+    s3.remove_file(&path("f")).unwrap();
+    assert!(s3.keeps_removed_files());
+}
