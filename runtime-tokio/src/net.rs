@@ -228,7 +228,9 @@ async fn listen(
     credentials: Option<Credentials>,
 ) -> Result<SocketListener, NetError> {
     let found = polyfs_threads::lookup_host(address).await;
-    let found = found.map_err(|error| unheard(address, &error))?;
+    let mut found = Vec::from_iter(found.map_err(|error| unheard(address, &error))?);
+    // A machine's own name may have a loopback address beside its real one.
+    found.sort_by_key(|it| it.ip().is_loopback());
     let listener = TcpListener::bind(found.as_slice())
         .await
         .map_err(|error| unheard(address, &error))?;

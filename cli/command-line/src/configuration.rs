@@ -19,29 +19,14 @@ pub static PIPED: OnceLock<String> = OnceLock::new();
 /// Passes [`PIPED`] on to a mount's workers.
 pub const PIPED_VARIABLE: &str = "POLYFS_PIPED_CONFIG";
 
-/// The flags in `file` that `typed` does not have.
-pub fn flags_not_typed(
-    file: &Path,
-    command: &clap::Command,
-    typed: &[OsString],
-) -> anyhow::Result<Vec<OsString>> {
-    flags_of_text(file, &read(file)?, command, typed)
-}
-
-/// Like [`flags_not_typed`], for a file that has already been read.
+/// The flags in `text`, the content of `file`, that `typed` does not have.
 pub fn flags_of_text(
     file: &Path,
     text: &str,
     command: &clap::Command,
     typed: &[OsString],
 ) -> anyhow::Result<Vec<OsString>> {
-    let table: toml::Table = text.parse().with_context(|| {
-        let hint = syntax_hint(text);
-        format!(
-            "the configuration file {} is not TOML ({hint})",
-            file.display()
-        )
-    })?;
+    let table: toml::Table = text.parse().map_err(|it| syntax_error(file, text, &it))?;
     let selected = selected_command(command, typed);
     let mut flags = Vec::new();
     for (key, value) in &table {
@@ -55,10 +40,15 @@ pub fn flags_of_text(
             Some(argument) if key != "config" => argument,
             _ => bail!(
                 "{} sets the unknown key {key:?}; see polyfs --help",
-                file.display()
+                place_of_key(file, text, key)
             ),
         };
-        let wrong = || format!("{} has an invalid value for {key}", file.display());
+        let wrong = || {
+            format!(
+                "{} has an invalid value for {key}",
+                place_of_key(file, text, key)
+            )
+        };
         let values = match value {
             toml::Value::Array(items) if key == "data" && !items.is_empty() => items.as_slice(),
             toml::Value::Array(items) if key == backup_flags::EXCLUDE => items.as_slice(),
@@ -90,13 +80,42 @@ pub fn flags_of_text(
     Ok(flags)
 }
 
-/// The likely cause of a syntax error. A no-break space, as copied from a web page, is invisible in the parser's message.
-fn syntax_hint(text: &str) -> String {
-    let is_special = |c: char| c.is_whitespace() && !c.is_ascii();
-    match text.lines().position(|line| line.contains(is_special)) {
-        Some(index) => format!("line {} has a non-ASCII space; retype it", index + 1),
-        None => "text and values with units need quotes: capacity = \"10G\"".into(),
+/// The number, from 1, of the line with the byte at `offset`.
+fn line_at(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|it| *it == b'\n').count() + 1
+}
+
+/// The file, and the line that sets `key` if there is one.
+pub(crate) fn place_of_key(file: &Path, text: &str, key: &str) -> String {
+    let table = toml::de::DeTable::parse(text);
+    let mut keys = table.iter().flat_map(|it| it.get_ref().keys());
+    match keys.find(|it| it.get_ref().replace('_', "-") == key) {
+        Some(it) => format!(
+            "{}, line {}",
+            file.display(),
+            line_at(text, it.span().start)
+        ),
+        None => file.display().to_string(),
     }
+}
+
+/// One line with the parser's cause, and the fix for the usual ones.
+fn syntax_error(file: &Path, text: &str, error: &toml::de::Error) -> anyhow::Error {
+    let number = line_at(text, error.span().map_or(0, |it| it.start));
+    let line = text.lines().nth(number - 1).unwrap_or_default();
+    let value = line.split_once('=').map(|(_, it)| it.trim());
+    let is_bare =
+        |it: &str| !it.contains(['"', '\'']) && format!("a = {it}").parse::<toml::Table>().is_err();
+    // A no-break space, as copied from a web page, is invisible.
+    let hint = match line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        true => "; it has a non-ASCII space, so retype it",
+        false if value.is_some_and(is_bare) => {
+            "; text and values with units need quotes: capacity = \"10G\""
+        }
+        false => "",
+    };
+    let (file, cause) = (file.display(), error.message().trim_end());
+    anyhow::anyhow!("{file}, line {number} is not TOML: {cause}{hint}")
 }
 
 /// The innermost subcommand that the command line selects.
@@ -142,7 +161,7 @@ fn find_flag_in_subcommands(command: &clap::Command, key: &str) -> Option<Arg> {
     })
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
+pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     if let Ok(text) = std::env::var(PIPED_VARIABLE) {
         return Ok(text);
     }
@@ -213,19 +232,29 @@ mod tests {
     use crate::Invocation;
 
     fn flags(content: &[u8], typed: &[&str]) -> Result<Vec<OsString>, String> {
-        let name = format!("polyfs-config-{}-{:x}", std::process::id(), sum(content));
-        let file = std::env::temp_dir().join(name);
-        std::fs::write(&file, content).expect("a file for the test");
+        let (file, text) = (Path::new("f"), str::from_utf8(content).unwrap());
         let typed: Vec<OsString> = typed.iter().map(Into::into).collect();
-        let flags = flags_not_typed(&file, &Invocation::command(), &typed);
-        std::fs::remove_file(&file).expect("the test's own file");
+        let flags = flags_of_text(file, text, &Invocation::command(), &typed);
         flags.map_err(|error| format!("{error:#}"))
     }
 
-    fn sum(content: &[u8]) -> usize {
-        content.iter().fold(content.len(), |sum, byte| {
-            sum.wrapping_mul(31).wrapping_add(usize::from(*byte))
-        })
+    #[test]
+    fn an_error_names_its_line_and_only_its_own_cause() {
+        for (line, cause, needs_quotes) in [
+            ("expect = 2", "duplicate key", false),
+            ("zone = 'a", "string", false),
+            ("zone = a", "need quotes", true),
+            ("dta = 1", "unknown key", false),
+            ("join_only = 1", "true or false", false),
+        ] {
+            let text = format!("expect = 1\n\n{line}\n# end\n");
+            let error = flags(text.as_bytes(), &["polyfs", "node"]).unwrap_err();
+            assert!(
+                error.starts_with("f, line 3 ") && error.contains(cause),
+                "{error}"
+            );
+            assert_eq!(error.contains("need quotes"), needs_quotes, "{error}");
+        }
     }
 
     #[test]
@@ -254,7 +283,7 @@ mod tests {
             ("[node]\ndata = \"x\"", "node"),
             ("data", "TOML"),
             ("capacity = 10G", "need quotes"),
-            ("expect =\u{a0}3", "line 1 has a non-ASCII space"),
+            ("expect =\u{a0}3", "has a non-ASCII space"),
             // The flags of other commands are validated too.
             ("daemon = \"no\"", "daemon"),
         ] {
@@ -315,16 +344,17 @@ mod tests {
 
     #[test]
     fn binary_and_endless_files_are_refused() {
-        let command = Invocation::command();
-        let endless = flags_not_typed(Path::new("/dev/zero"), &command, &[]);
+        let endless = read(Path::new("/dev/zero"));
         assert!(
             endless
                 .expect_err("too large")
                 .to_string()
                 .contains("1 MiB")
         );
-        assert!(flags(b"\xff\xfe\x00", &["polyfs", "up"]).is_err());
-        assert!(flags_not_typed(Path::new("/"), &command, &[]).is_err());
+        let file = std::env::temp_dir().join(format!("polyfs-config-{}", std::process::id()));
+        std::fs::write(&file, b"\xff\xfe\x00").expect("a file for the test");
+        assert!(read(&file).is_err() && read(Path::new("/")).is_err());
+        std::fs::remove_file(&file).expect("the test's own file");
     }
 
     #[test]

@@ -297,7 +297,7 @@ pub enum SettingsCommand {
 #[command(args_conflicts_with_subcommands = true)]
 pub struct WaypointOptions {
     /// Where to listen: HOST or HOST:PORT [default port: 7790].
-    #[arg(long, value_name = "ADDR", value_parser = values::waypoint_listen)]
+    #[arg(long, value_name = "ADDR", value_parser = values::waypoint_listen, overrides_with = "listen")]
     pub listen: Option<String>,
     /// Record the cluster ID in this file, so that no node bootstraps a second cluster after a restart. /dev/null
     /// records nothing. [default: a file for the port in /var/lib/polyfs-waypoints for root, else in ~/.local/share/polyfs-waypoints]

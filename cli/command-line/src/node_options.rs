@@ -55,7 +55,7 @@ pub struct NodeOptions {
     #[arg(skip)]
     pub data: PathBuf,
     /// Where to listen: HOST or HOST:PORT [default port: 7791].
-    #[arg(long, value_name = "ADDR", value_parser = values::node_listen)]
+    #[arg(long, value_name = "ADDR", value_parser = values::node_listen, overrides_with = "listen")]
     pub listen: String,
     /// The address that peers connect to: HOST or HOST:PORT [default: the listen address].
     #[arg(long, value_name = "ADDR", value_parser = values::advertised)]
@@ -118,6 +118,16 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// `0.0.0.0` accepts only IPv4, so a node that advertises an IPv6 address listens at `[::]` instead.
+    pub(crate) fn listen_where_advertised(&mut self) {
+        let is_ipv6 = |it: &str| it.matches(':').count() > 1;
+        if let Some(port) = self.listen.strip_prefix("0.0.0.0:")
+            && self.advertise.as_deref().is_some_and(is_ipv6)
+        {
+            self.listen = format!("[::]:{port}");
+        }
+    }
+
     /// All data directories, in the order of their ports.
     pub fn directories(&self) -> Vec<PathBuf> {
         [self.listed.directories(), self.repeated.clone()].concat()

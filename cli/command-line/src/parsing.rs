@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use crate::installed::Installed;
-use crate::{Invocation, configuration, help, optional_values};
+use crate::{Command, Invocation, Node, configuration, help, optional_values};
 
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
@@ -42,24 +42,26 @@ pub fn with_file<T>(
     let Some(file) = file_of(tree(), &typed) else {
         return invocation;
     };
-    let mut all = typed.clone();
-    match configuration::flags_not_typed(&file, &tree(), &typed) {
-        Ok(flags) => {
-            let end = configuration::before_operands(&typed).count();
-            all.splice(end..end, flags);
-        }
-        Err(error) => {
-            let message = format!("{error:#}\n");
-            return Err(tree().error(ErrorKind::InvalidValue, message));
-        }
-    }
+    let invalid = |error| tree().error(ErrorKind::InvalidValue, format!("{error:#}\n"));
+    let text = configuration::read(&file).map_err(invalid)?;
+    let flags = configuration::flags_of_text(&file, &text, &tree(), &typed).map_err(invalid)?;
+    let (mut all, end) = (
+        typed.clone(),
+        configuration::before_operands(&typed).count(),
+    );
+    all.splice(end..end, flags);
     // The command line is valid, so any error comes from the file.
     parse(&all).map_err(|error| match error.kind() {
         ErrorKind::MissingRequiredArgument => error,
         kind => {
-            let text = error.render().to_string();
-            let text = text.trim_start_matches("error: ");
-            clap::Error::raw(kind, format!("in {}: {text}", file.display()))
+            // Such as `--listen <ADDR>`.
+            let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+            let key = flag.iter().flat_map(|it| it.split([' ', '=', '['])).next();
+            let key = key.unwrap_or_default().trim_start_matches('-');
+            let place = configuration::place_of_key(&file, &text, key);
+            let cause = error.render().to_string();
+            let cause = cause.trim_start_matches("error: ");
+            clap::Error::raw(kind, format!("in {place}: {cause}"))
         }
     })
 }
@@ -86,6 +88,9 @@ fn parse_flags(
     {
         invocation.credentials.secret_file = None;
     }
+    if let Command::Node(Node::Run(node)) = &mut invocation.command {
+        node.listen_where_advertised();
+    }
     Ok(invocation)
 }
 
@@ -111,7 +116,7 @@ fn file_of(tree: clap::Command, typed: &[OsString]) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Node, NodeCommand, parsed};
+    use crate::{NodeCommand, parsed};
 
     fn parse_words(words: &[&str]) -> Result<Invocation, clap::Error> {
         parse(words.iter().map(Into::into).collect())
@@ -257,7 +262,8 @@ mod tests {
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no port");
         assert_eq!(error.exit_code(), 2);
         let text = error.to_string();
-        assert!(text.contains(name) && text.contains("HOST:PORT"), "{text}");
+        assert!(text.contains(&format!("{name}, line 2: ")), "{text}");
+        assert!(text.contains("HOST:PORT"), "{text}");
         std::fs::remove_dir_all(dir).expect("the test's own directory");
     }
 
@@ -271,5 +277,22 @@ mod tests {
             10
         );
         assert!(parse("--slower-than 10").is_err());
+    }
+
+    #[test]
+    fn the_command_lines_of_the_units_can_use_ipv6() {
+        for (flags, expected) in [
+            ("--advertise fd00::1", "[::]:7791"),
+            ("--advertise [fd00::1]:9", "[::]:7791"),
+            ("--advertise 10.0.0.1:9", "0.0.0.0:7791"),
+            ("--advertise web --listen [::]", "[::]:7791"),
+        ] {
+            let line = format!("node --data d --listen 0.0.0.0:7791 {flags}");
+            let listen = parsed!(line, Command::Node(Node::Run(it)) => it.listen);
+            assert_eq!(listen.unwrap(), expected, "{flags}");
+        }
+        let line = "waypoint --listen 0.0.0.0:7790 --listen [::]";
+        let listen = parsed!(line, Command::Waypoint(it) => it.listen);
+        assert_eq!(listen.unwrap().unwrap(), "[::]:7790");
     }
 }

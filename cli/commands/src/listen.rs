@@ -66,6 +66,16 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     }
 }
 
+/// Explains that `listen` is a name which has bound a loopback address. Debian gives a machine's own name one.
+pub(crate) fn hidden_loopback(listen: &str, bound: &str) -> Option<String> {
+    let is_intended = is_loopback(listen) || listen.contains("localhost");
+    (is_loopback(bound) && !is_intended).then(|| {
+        format!(
+            "{listen} resolves to the loopback address {bound}, which no other machine can reach; listen at this machine's IP address, or correct /etc/hosts"
+        )
+    })
+}
+
 /// Warns if other machines can connect to `listen` without authentication.
 pub(crate) fn warn_if_open(listen: &str) {
     if !is_loopback(listen) && SocketNet.tls_mode() == TlsMode::Off {
@@ -118,6 +128,18 @@ mod tests {
                 server.directories,
                 Vec::from_iter(expected.map(PathBuf::from))
             );
+        }
+    }
+
+    #[test]
+    fn a_name_must_not_hide_a_loopback_address() {
+        assert!(hidden_loopback("web:7791", "127.0.1.1:7791").is_some());
+        for (listen, bound) in [
+            ("web:7791", "10.0.0.1:7791"),
+            ("ip6-localhost:7791", "[::1]:7791"),
+            ("127.0.1.1:0", "127.0.1.1:7791"),
+        ] {
+            assert_eq!(hidden_loopback(listen, bound), None);
         }
     }
 }

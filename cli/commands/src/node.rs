@@ -16,7 +16,7 @@ use polyfs_supervisor::{cgroup, install};
 use crate::docker::maintenance;
 use crate::hosts::NodeReport;
 use crate::http::Http;
-use crate::listen::{is_unspecified, warn_if_open};
+use crate::listen::{hidden_loopback, is_unspecified, warn_if_open};
 use crate::{cluster, default_secret, mount, path_checks, waypoint};
 
 /// Runs until a signal arrives or the node fails.
@@ -70,6 +70,15 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
     )
     .await?;
     let mut addresses = opened.saved_addresses()?;
+    if advertise.is_none()
+        && let Some(problem) = hidden_loopback(&options.listen, opened.address())
+    {
+        // A member's cluster may be on this machine alone, and must keep starting.
+        match opened.is_member() {
+            true => tracing::warn!("{problem}"),
+            false => return Err(usage(problem)),
+        }
+    }
     if addresses.is_empty() {
         addresses.push(opened.address().to_owned());
     }

@@ -18,7 +18,7 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::waypoint::{Answer, Request};
 
 use crate::data_dir::data_dir;
-use crate::listen::{is_loopback, warn_if_open};
+use crate::listen::{hidden_loopback, is_loopback, warn_if_open};
 use crate::{cluster, default_secret};
 
 /// The state of `--serve-waypoint`, in a data directory.
@@ -68,6 +68,9 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     let address = serve(&runtime, listen, state)
         .await
         .with_context(|| format!("the waypoint at {listen}"))?;
+    if let Some(problem) = hidden_loopback(listen, &address) {
+        tracing::warn!("{problem}");
+    }
     signals::announce("ready", &address)?;
     end.wait().await;
     Ok(())
