@@ -20,14 +20,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bollard::Docker;
-use bollard::models::SystemInfo;
+use polyfs_supervisor::checks::Checks;
 use polyfs_supervisor::disk_key::{self, AgentKey};
 use polyfs_supervisor::stop_gate::RestartGate;
 use polyfs_supervisor::{agent, host_disks, install, secret, tags};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::engine::Docker;
+use crate::engine::models::Info;
 use crate::host_dir::{Entry, HostDir};
 use crate::log_file::Follower;
 use crate::settings::Settings;
@@ -105,16 +106,23 @@ async fn serve(config: &Config) -> Result<Infallible> {
         }
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
-    options::start(docker.clone(), dir.clone())?;
-    tokio::spawn(exclusive::watch(docker.clone(), dir.clone()));
+    let checks = Checks::default();
+    options::start(docker.clone(), dir.clone(), checks.clone())?;
+    tokio::spawn(exclusive::watch(
+        docker.clone(),
+        dir.clone(),
+        checks.clone(),
+    ));
     let host_path = source.display().to_string();
-    let reporter = HostReporter::new(docker.clone(), dir.clone(), host_path).await?;
+    let reporter =
+        HostReporter::new(docker.clone(), dir.clone(), host_path, checks.clone()).await?;
     tokio::spawn(reporter.run(agent.has_stale_secret.subscribe()));
     let verdicts = Arc::new(Verdicts::load(dir.clone())?);
     tokio::spawn(restarts::watch(
         docker.clone(),
         dir.clone(),
         verdicts.clone(),
+        checks.clone(),
     ));
     let watchdog = watchdog::watch(docker.clone(), dir.clone(), &source);
     let starter = Starter {
@@ -122,7 +130,7 @@ async fn serve(config: &Config) -> Result<Infallible> {
         dir,
         verdicts,
     };
-    tokio::spawn(starter.watch());
+    tokio::spawn(starter.watch(checks));
     tokio::select! {
         error = watchdog => Err(error),
         never = agent::run(STARTING_INTERVAL, async || agent.reconcile().await) => Ok(never),
@@ -158,7 +166,7 @@ impl<'a> Agent<'a> {
         match &config.secret_file {
             Some(_) => {}
             None if dir.read(Entry::Secret)?.is_some() => {}
-            None if config.waypoints.is_empty() && discovery::swarm(&info).is_none() => {
+            None if config.waypoints.is_empty() && info.swarm().is_none() => {
                 dir.write(Entry::Secret, &install::generate_secret()?)?;
             }
             None => bail!("all hosts of a cluster need the same secret; set POLYFS_SECRET_FILE"),
@@ -220,7 +228,7 @@ impl<'a> Agent<'a> {
 }
 
 /// Installs the deployed secret, if any. Returns whether it is stale, and was not installed.
-async fn install_secret(config: &Config, info: &SystemInfo, dir: &HostDir) -> Result<bool> {
+async fn install_secret(config: &Config, info: &Info, dir: &HostDir) -> Result<bool> {
     let Some(path) = &config.secret_file else {
         return Ok(false);
     };
@@ -232,12 +240,12 @@ async fn install_secret(config: &Config, info: &SystemInfo, dir: &HostDir) -> Re
 }
 
 /// The plugin reads the containers' options there.
-fn save_engine_root(info: &SystemInfo, dir: &HostDir) -> Result<()> {
-    let root = info.docker_root_dir.as_deref();
+fn save_engine_root(info: &Info, dir: &HostDir) -> Result<()> {
+    let root = Some(&info.docker_root_dir).filter(|it| !it.is_empty());
     root.map_or(Ok(()), |root| dir.write(Entry::EngineRoot, root))
 }
 
-fn label<'a>(info: &'a SystemInfo, prefix: &str) -> Option<&'a str> {
-    let mut labels = info.labels.iter().flatten();
+fn label<'a>(info: &'a Info, prefix: &str) -> Option<&'a str> {
+    let mut labels = info.labels.iter();
     labels.find_map(|label| label.strip_prefix(prefix))
 }

@@ -17,14 +17,16 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::host_dir::{Entry, HostDir};
 use crate::settings::Settings;
-use crate::{command, engine};
+use crate::{command, engine, mode};
 pub use services::{Membership, membership, names_volume};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged survey is sent this often, which retries refused edits and clears warnings.
 const SEND_INTERVAL: Duration = Duration::from_secs(15);
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
+/// The names of the two checks that a manager's report of services depends on. Workers read them.
+pub const SWARM_CHECK: &str = "list the swarm's hosts and tasks";
+pub const SERVICES_CHECK: &str = "list the swarm's services";
 
 /// The values of each option: none if it has a variable, and several if services disagree.
 pub type Options = BTreeMap<String, BTreeSet<String>>;
@@ -156,7 +158,8 @@ pub(crate) fn parse_time_ms(time: &Value) -> u64 {
 
 pub(crate) fn add_option(options: &mut Options, key: &str, value: Option<&str>) {
     let values = options.entry(key.replace('_', "-")).or_default();
-    values.extend(value.map(Into::into));
+    let meant = |text: &str| mode::meant(text).ok().filter(|_| key == mode::KEY);
+    values.extend(value.map(|text| meant(text).unwrap_or_else(|| text.into())));
 }
 
 /// The named volumes in Docker's `Mounts` that may be ours. One that names no driver declares nothing.
@@ -177,7 +180,7 @@ fn mounted(mounts: &Value) -> impl Iterator<Item = (&str, Option<Options>)> {
 
 /// The options in a container's `--mount`. A task declares none: Swarm also creates tasks from a service's earlier version.
 pub(crate) fn of_container(id: &str, container: &Value, host_config: &Value) -> Vec<Declared> {
-    if container["Config"]["Labels"][TASK_LABEL].is_string() {
+    if container["Config"]["Labels"][engine::TASK_LABEL].is_string() {
         return Vec::new();
     }
     let declared = mounted(&host_config["Mounts"]).filter_map(|(volume, options)| {

@@ -12,6 +12,7 @@ mod exclusive;
 mod fill;
 mod lifecycle;
 mod log_file;
+mod mode;
 pub mod plugin;
 pub mod rotation;
 mod stranded;

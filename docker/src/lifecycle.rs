@@ -8,11 +8,9 @@ use std::fs::{File, TryLockError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bollard::Docker;
-use bollard::query_parameters::{DisablePluginOptions, EnablePluginOptions};
 use tokio::time::sleep;
 
-use crate::engine::{PLUGIN, found};
+use crate::engine::{Docker, found};
 use crate::host_dir::{Entry, HostDir};
 
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,16 +37,14 @@ impl<'a> Lifecycle<'a> {
     }
 
     pub(crate) async fn enable(&self) -> Result<()> {
-        // Without a timeout of its own, a plugin gets Docker's timeout for each kind of request.
-        let options = EnablePluginOptions { timeout: 0 };
-        let enabled = self.docker.enable_plugin(PLUGIN, Some(options)).await;
+        let enabled = self.docker.enable_plugin().await;
         enabled.context("cannot enable the plugin")
     }
 
     /// Enables a plugin that may just have been disabled.
     pub(crate) async fn enable_again(&self) -> Result<()> {
         sleep(SETTLE_TIME).await;
-        match self.docker.inspect_plugin(PLUGIN).await?.enabled {
+        match self.docker.plugin().await?.enabled {
             true => Ok(()),
             false => self.enable().await,
         }
@@ -56,12 +52,11 @@ impl<'a> Lifecycle<'a> {
 
     /// Ends all mounts and starts the plugin again, if it is installed.
     pub(crate) async fn restart(&self) -> Result<()> {
-        let Some(plugin) = found(self.docker.inspect_plugin(PLUGIN).await)? else {
+        let Some(plugin) = found(self.docker.plugin().await)? else {
             return Ok(());
         };
         if plugin.enabled {
-            let options = DisablePluginOptions { force: Some(true) };
-            let disabled = self.docker.disable_plugin(PLUGIN, Some(options)).await;
+            let disabled = self.docker.disable_plugin().await;
             disabled.context("cannot disable the plugin")?;
         }
         let deadline = Instant::now() + ENABLE_TIME;

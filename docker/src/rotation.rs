@@ -10,6 +10,7 @@ use polyfs_schema::host::Installation;
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::engine;
+use crate::engine::models::Details;
 use crate::host_dir::{Entry, HostDir};
 use crate::settings::Settings;
 use swarm::Swarm;
@@ -59,12 +60,11 @@ impl Rotation {
             let swarm = Some(Swarm::open(docker, service).await?);
             return Ok(Self { dir, swarm });
         }
-        let mut containers = docker.list_containers(None).await?.into_iter();
-        let agent = containers.find(engine::is_agent).and_then(|it| it.id);
+        let mut containers = docker.running_containers().await?.into_iter();
+        let agent = containers.find(|it| it.is_agent());
         let agent = agent.context("this host's agent is not running; start it first")?;
-        let agent = docker.inspect_container(&agent, None).await?;
-        let variables = agent.config.and_then(|it| it.env);
-        let mut words = variables.into_iter().chain(agent.args).flatten();
+        let agent: Details = docker.inspect_container(&agent.id).await?;
+        let mut words = agent.config.env.into_iter().chain(agent.args);
         let has_file = words
             .any(|it| it.starts_with("POLYFS_SECRET_FILE=") || it.starts_with("--secret-file"));
         let address = Settings::load(&dir)?.address;

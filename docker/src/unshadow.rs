@@ -1,20 +1,15 @@
 //! Moves the files of a local volume that hides a cluster volume into the cluster, and removes the local one.
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bollard::Docker;
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume};
-use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
 
-use crate::engine;
+use crate::engine::models::{Container, Volume};
+use crate::engine::{self, Docker};
 use crate::host_dir::{Entry, HostDir};
-
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The local volumes that have the name of a cluster volume, sorted. The engine hides the latter, so their names come from
 /// the plugin's saved list.
@@ -23,12 +18,8 @@ pub(crate) async fn shadowing_volumes(docker: &Docker, dir: &HostDir) -> Result<
         return Ok(Vec::new());
     };
     let names: Vec<String> = serde_json::from_str(&saved)?;
-    let options = ListVolumesOptions {
-        filters: Some(HashMap::from([("driver".into(), vec!["local".into()])])),
-    };
-    let listed = docker.list_volumes(Some(options)).await;
-    let listed = listed.context("cannot list the local volumes")?;
-    let mut volumes = listed.volumes.unwrap_or_default();
+    let listed = docker.volumes(Some("local")).await;
+    let mut volumes = listed.context("cannot list the local volumes")?;
     volumes.retain(|volume| volume.driver == "local" && names.contains(&volume.name));
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(volumes)
@@ -54,16 +45,11 @@ pub(crate) async fn run(
     );
     let to = match to {
         Some(to) => to.to_owned(),
-        None => default_name(name, &docker.info().await?.name.unwrap_or_default()),
+        None => default_name(name, &docker.info().await?.name),
     };
     // Without any reference left, the engine refuses the removal below if a container was created during the import.
-    let options = ListContainersOptions {
-        all: true,
-        filters: Some(HashMap::from([("volume".into(), vec![name.into()])])),
-        ..ListContainersOptions::default()
-    };
-    for id in finished_tasks(name, docker.list_containers(Some(options)).await?)? {
-        engine::found(docker.remove_container(&id, None).await)?;
+    for id in finished_tasks(name, docker.containers_with(name).await?)? {
+        engine::found(docker.remove_container(&id).await)?;
     }
     let files = Path::new(&volume.mountpoint);
     let version = || fingerprint(files).with_context(|| format!("cannot read {}", files.display()));
@@ -83,11 +69,7 @@ pub(crate) async fn run(
             "its files changed during the import"
         );
         find(&docker, dir, name).await?;
-        anyhow::Ok(
-            docker
-                .remove_volume(name, None::<RemoveVolumeOptions>)
-                .await?,
-        )
+        anyhow::Ok(docker.remove_volume(name).await?)
     };
     removal.await.with_context(|| {
         format!(
@@ -128,17 +110,13 @@ fn default_name(volume: &str, host: &str) -> String {
 }
 
 /// The IDs of the containers, if all are tasks that Swarm keeps only as history.
-fn finished_tasks(volume: &str, containers: Vec<ContainerSummary>) -> Result<Vec<String>> {
+fn finished_tasks(volume: &str, containers: Vec<Container>) -> Result<Vec<String>> {
     let (mut finished, mut users) = (Vec::new(), Vec::new());
     for container in containers {
-        let is_task = container
-            .labels
-            .is_some_and(|labels| labels.contains_key(TASK_LABEL));
-        if is_task && container.state == Some(ContainerSummaryStateEnum::EXITED) {
-            finished.extend(container.id);
+        if container.is_task() && container.state == "exited" {
+            finished.push(container.id);
         } else {
-            let name = container.names.unwrap_or_default().concat();
-            users.push(name.trim_start_matches('/').to_owned());
+            users.push(container.name().to_owned());
         }
     }
     if !users.is_empty() {
@@ -155,6 +133,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::engine::TASK_LABEL;
 
     #[test]
     fn only_the_containers_of_finished_tasks_are_removed() {

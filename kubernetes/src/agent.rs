@@ -100,7 +100,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
     );
     disk_key::apply(config.disk_key.as_ref(), dir)?;
     let (api, node) = (&Api::in_cluster()?, &config.node_name);
-    report::save(dir, config, &api.namespace)?;
+    report::save(dir, config, api)?;
     let discovery = Discovery::new(api, dir, node)?;
     // Installing the release can take longer than an empty node waits.
     discovery.announce().await;
@@ -137,7 +137,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
             () = grpc::serve(csi, Arc::new(services)) => {}
             () = registration::serve(kubelet, &endpoint) => {}
             () = dead_mounts::watch(&pods, dir) => {}
-            () = report::run(dir) => {}
+            () = report::run(dir, config, api) => {}
             () = guard::run(api, dir, &config.node_name, config.node_ip) => {}
             () = leader::run(api, dir, config, &controller) => {}
         }

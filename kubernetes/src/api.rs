@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use polyfs_supervisor::checks::Checks;
+use polyfs_supervisor::go_json;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Certificate, Client, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
@@ -92,6 +94,8 @@ pub(crate) struct Api {
     account: PathBuf,
     /// This pod's namespace.
     pub(crate) namespace: String,
+    /// Has the lists that keep failing.
+    pub(crate) checks: Checks,
 }
 
 impl Api {
@@ -127,6 +131,7 @@ impl Api {
             server,
             namespace: account_file(&account, "namespace")?,
             account,
+            checks: Checks::default(),
         })
     }
 
@@ -153,6 +158,18 @@ impl Api {
     }
 
     pub(crate) async fn list_in<T: DeserializeOwned>(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        fields: &str,
+    ) -> Result<List<T>> {
+        let list = self.list_pages(kind, namespace, fields).await;
+        let check = format!("list the {} of Kubernetes", kind.resource);
+        self.checks.record(&check, &list);
+        list
+    }
+
+    async fn list_pages<T: DeserializeOwned>(
         &self,
         kind: Kind,
         namespace: &str,
@@ -314,7 +331,7 @@ fn with_body(request: RequestBuilder, media_type: &str, body: &Value) -> Request
 }
 
 fn parse<T: DeserializeOwned>(kind: Kind, body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).with_context(|| format!("cannot parse a {}", kind.name))
+    go_json::decode(body).with_context(|| format!("cannot parse a {}", kind.name))
 }
 
 async fn succeed(request: RequestBuilder) -> Result<Response> {
@@ -416,5 +433,28 @@ mod tests {
             let pause = retry_after(StatusCode::from_u16(status).unwrap(), header);
             assert_eq!(pause, seconds.map(Duration::from_secs));
         }
+    }
+
+    #[test]
+    fn an_unusual_object_spoils_no_list() {
+        use crate::objects::{Node, Pod};
+
+        let pod = json!({"metadata": {"labels": null}, "status": {"phase": "New", "conditions": null},
+            "spec": {"tolerations": [{}], "volumes": [{"name": "a", "future": {}, "csi": null}]}});
+        let node = json!({"metadata": {}, "spec": {"taints": [{}]}, "status": {"addresses": [{"type": "x"}]}});
+        let list = |items| {
+            json!({"metadata": {}, "items": items})
+                .to_string()
+                .into_bytes()
+        };
+        let pods: List<Pod> = parse(Kind::POD, &list(json!([pod]))).unwrap();
+        assert!(pods.items[0].spec.volumes[0].other.keys().eq(["future"]));
+        let nodes = |items| {
+            parse::<List<Node>>(Kind::NODE, &list(items))
+                .unwrap()
+                .items
+                .len()
+        };
+        assert_eq!([json!([node]), Value::Null].map(nodes), [1, 0]);
     }
 }

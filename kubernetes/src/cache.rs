@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use parking_lot::Mutex;
+use polyfs_supervisor::go_json;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -95,7 +96,7 @@ where
 
     /// Returns the resource version from which to continue.
     fn apply(&self, line: &[u8]) -> Result<String> {
-        let change: Change = serde_json::from_slice(line)?;
+        let change: Change = go_json::decode(line)?;
         if change.r#type == "ERROR" {
             bail!("{}", change.object["message"]);
         }

@@ -1,4 +1,7 @@
 //! The fields of Kubernetes objects that the agent reads. It writes objects as JSON literals.
+//!
+//! An object that does not decode fails its whole list, because a missing one could permit a deletion. So each field has a
+//! default, and states are strings.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +35,9 @@ pub(crate) type Volume = Object<VolumeSpec, VolumeStatus>;
 
 #[derive(Deserialize)]
 pub(crate) struct List<T> {
+    #[serde(default)]
     pub(crate) metadata: ListMetadata,
+    #[serde(default = "Vec::new")]
     pub(crate) items: Vec<T>,
 }
 
@@ -202,7 +207,8 @@ pub(crate) struct NodeSpec {
     pub(crate) taints: Vec<Taint>,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Taint {
     pub(crate) key: String,
 }
@@ -214,7 +220,8 @@ pub(crate) struct NodeStatus {
     pub(crate) addresses: Vec<NodeAddress>,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct NodeAddress {
     pub(crate) address: String,
 }

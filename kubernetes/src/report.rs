@@ -1,6 +1,6 @@
 //! Tells the commands and the cluster how this node is installed, and notices when the cluster has been recovered.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use polyfs_schema::host::{HostReport, Installation};
@@ -9,30 +9,32 @@ use polyfs_supervisor::host_dir::{Entry, HostDir};
 use polyfs_supervisor::{command, parse_cluster_id};
 
 use crate::agent::Config;
+use crate::api::Api;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Call before the storage node starts, which reads the file.
-pub(crate) fn save(dir: &HostDir, config: &Config, namespace: &str) -> Result<()> {
+pub(crate) fn save(dir: &HostDir, config: &Config, api: &Api) -> Result<()> {
     let report = HostReport {
         name: nix::unistd::gethostname()?.to_string_lossy().into(),
         installation: Installation::Kubernetes {
             dir: config.host_path.display().to_string(),
-            namespace: namespace.into(),
+            namespace: api.namespace.clone(),
         },
         orchestrator_id: Some(config.node_name.clone()),
+        problems: api.checks.problems(Instant::now()),
         ..HostReport::default()
     };
     dir.write(Entry::Report, &serde_json::to_string_pretty(&report)?)
 }
 
 /// Never returns.
-pub(crate) async fn run(dir: &HostDir) {
+pub(crate) async fn run(dir: &HostDir, config: &Config, api: &Api) {
     let mut has_failed = false;
     loop {
-        let result = send(dir).await;
+        let result = save(dir, config, api).and(send(dir).await);
         if let (Err(error), false) = (&result, has_failed) {
             tracing::info!("cannot report to the cluster; retrying: {error:#}");
         }

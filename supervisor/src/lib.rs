@@ -6,8 +6,10 @@
 
 pub mod agent;
 pub mod cgroup;
+pub mod checks;
 pub mod command;
 pub mod disk_key;
+pub mod go_json;
 pub mod health;
 pub mod host_dir;
 pub mod host_disks;

@@ -11,6 +11,7 @@ use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
 use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::LockError;
+use polyfs_schema::escape::quoted;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::local_host::LocalHost;
 
@@ -194,8 +195,7 @@ impl Remedy {
             format!("{polyfs} docker start"),
             format!("sudo tail -n 50 {dir}/plugin.log"),
         );
-        let agent = quoted(service.unwrap_or("polyfs.agent"));
-        let agent_log = format!("docker logs $(docker ps -lq -f name={agent})");
+        let agent_log = docker_agent_log(service);
         let (advice, command): (&str, &str) = match self {
             Self::Fixed(..) | Self::RetryBackup(_) => return self.native(),
             Self::AddNode(lead) => return add_host(lead, service),
@@ -343,13 +343,18 @@ fn maintenance(installation: &Installation) -> Option<(&str, &'static str)> {
     }
 }
 
-/// `text` as one word of a shell command.
-pub(crate) fn quoted(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:/@".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+/// The command that shows the log of a host's agent.
+pub(crate) fn agent_log(installation: &Installation) -> String {
+    match installation {
+        Installation::Kubernetes { namespace, .. } => kubernetes::logs(namespace, "agent"),
+        Installation::Swarm { service, .. } => docker_agent_log(Some(service)),
+        Installation::Native | Installation::Docker { .. } => docker_agent_log(None),
     }
+}
+
+fn docker_agent_log(service: Option<&str>) -> String {
+    let agent = quoted(service.unwrap_or("polyfs.agent"));
+    format!("docker logs $(docker ps -lq -f name={agent})")
 }
 
 /// The installations that advice is for.

@@ -12,6 +12,7 @@ use polyfs_command_line::installed::DIRECTORY;
 use polyfs_daemon::credentials::check_unmarked;
 use polyfs_mount::kept_secret;
 use polyfs_runtime_tokio::{Credentials, KnownPeers, PlaintextPeers, new_secret};
+use polyfs_schema::escape::quoted;
 
 use crate::data_dir::config_dir;
 use crate::listen::{Server, is_loopback};
@@ -114,12 +115,14 @@ fn is_present(path: &Path) -> bool {
 }
 
 fn refusal(listen: &str, path: &Path) -> String {
-    let (file, directory) = (path.display(), path.parent().unwrap_or(path).display());
+    let file = quoted(path.display());
+    let directory = quoted(path.parent().unwrap_or(path).display());
+    let remote = quoted(format!("mkdir -p {directory} && umask 077 && cat > {file}"));
     format!(
         "cannot listen at {listen} without a secret: anyone who can reach it would have every file. \
         Copy {file} from another machine of the cluster. If none has one, create it with \
         `mkdir -p {directory} && polyfs secret new > {file}`, and copy it to each machine with \
-        `ssh HOST 'mkdir -p {directory} && umask 077 && cat > {file}' < {file}`. \
+        `ssh HOST {remote} < {file}`. \
         To run an open cluster, as on a VPN, pass --no-secret or set POLYFS_NO_SECRET=1"
     )
 }

@@ -14,7 +14,7 @@ use polyfs_access::status::ClusterView;
 use polyfs_daemon::node::RunningNode;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::admin::{Answer, Request};
-use polyfs_schema::escape::escaped;
+use polyfs_schema::escape::{escaped, quoted};
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Installation, MissingAgent, MissingAgentCause,
     Reporter, UnappliedOption,
@@ -25,7 +25,7 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_supervisor::local_host::LocalHost;
 use serde::Serialize;
 
-use crate::advice::{Advisor, Fix, Launcher, polyfs_command, quoted};
+use crate::advice::{Advisor, Fix, Launcher, agent_log, polyfs_command};
 use crate::cluster::ClusterAccess;
 use crate::package;
 
@@ -72,6 +72,8 @@ pub(crate) enum HostWarning<'a> {
     StaleSecret(Vec<&'a HostReport>),
     UnappliedOption(&'a HostReport, &'a UnappliedOption),
     StrandedFiles(&'a HostReport, &'a str),
+    /// The check and its error.
+    FailingCheck(&'a HostReport, &'a str, &'a str),
 }
 
 impl HostWarning<'_> {
@@ -82,6 +84,7 @@ impl HostWarning<'_> {
             Self::StaleSecret(_) => "stale_secret",
             Self::UnappliedOption(..) => "unapplied_option",
             Self::StrandedFiles(..) => "stranded_files",
+            Self::FailingCheck(..) => "failing_check",
         }
     }
 
@@ -101,6 +104,13 @@ impl HostWarning<'_> {
             Self::UnappliedOption(host, option) => unapplied::fix(host, option),
             Self::MissingAgent(manager, missing) => missing_agent_fix(manager, missing),
             Self::StrandedFiles(host, path) => stranded::fix(host, path),
+            Self::FailingCheck(host, ..) => (
+                format!(
+                    "Fix the cause; the agent keeps retrying. On {}, this shows its log:",
+                    host.name
+                ),
+                agent_log(&host.installation),
+            ),
             Self::StaleSecret(_) => (
                 "Deploy the stack again with the Docker secret that the last rotation created. Keep any further -c files, such as docker/encrypted.yml."
                     .into(),
@@ -158,6 +168,9 @@ impl fmt::Display for HostWarning<'_> {
                 )
             }
             Self::StrandedFiles(host, path) => f.write_str(&stranded::message(host, path)),
+            Self::FailingCheck(host, check, error) => {
+                write!(f, "the agent on {} cannot {check}: {error}", host.name)
+            }
             Self::UnappliedOption(_, option) => f.write_str(&unapplied::text(option)),
             Self::StaleSecret(hosts) => {
                 let names: Vec<_> = hosts.iter().map(|it| it.name.as_str()).collect();
@@ -334,6 +347,9 @@ impl Hosts {
                     HostProblem::StrandedFiles(path) => {
                         warnings.push(HostWarning::StrandedFiles(host, path));
                     }
+                    HostProblem::FailingCheck { check, error } => {
+                        warnings.push(HostWarning::FailingCheck(host, check, error));
+                    }
                 }
             }
         }
@@ -390,7 +406,9 @@ impl Hosts {
                 HostWarning::ShadowedVolume(host, volume) => add(&host.name, Some(volume)),
                 HostWarning::UnappliedOption(host, it) => add(&host.name, Some(&it.volume)),
                 HostWarning::MissingAgent(_, missing) => add(&missing.name, None),
-                HostWarning::StrandedFiles(host, _) => add(&host.name, None),
+                HostWarning::StrandedFiles(host, _) | HostWarning::FailingCheck(host, ..) => {
+                    add(&host.name, None);
+                }
                 HostWarning::StaleSecret(hosts) => hosts.iter().for_each(|it| add(&it.name, None)),
             }
         }
@@ -506,6 +524,21 @@ pub(crate) mod tests {
         assert_eq!(
             Vec::from_iter(problems.map(|it| &it["host"])),
             ["new", "stopped"]
+        );
+    }
+
+    #[test]
+    fn a_failing_check_is_a_warning_with_its_error() {
+        let mut host = swarm_host("a");
+        host.problems.push(HostProblem::FailingCheck {
+            check: "list".into(),
+            error: "no leader".into(),
+        });
+        let (json, text) = status(vec![host]);
+        assert_eq!(json["host_problems"][0]["code"], "failing_check");
+        assert!(
+            text.contains("the agent on a cannot list: no leader"),
+            "{text}"
         );
     }
 }

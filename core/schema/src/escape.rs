@@ -2,6 +2,7 @@
 //!
 //! A file name may hold any byte but `/` and NUL. Printed as it is, it can forge a log line or control a terminal.
 
+use alloc::string::String;
 use core::fmt::{self, Write as _};
 
 /// A name that is displayed with its control characters escaped; see [`escaped`].
@@ -12,6 +13,13 @@ pub struct Escaped<'a>(&'a [u8]);
 /// `\u{202e}`. Backslashes are kept, so escaping twice changes nothing.
 pub fn escaped(name: &(impl AsRef<[u8]> + ?Sized)) -> Escaped<'_> {
     Escaped(name.as_ref())
+}
+
+/// `text` as one word of a shell command. Every path or free-form name in advice goes through this.
+pub fn quoted(text: impl fmt::Display) -> String {
+    let text = alloc::format!("{text}");
+    let word = shlex::Quoter::new().allow_nul(true).quote(&text);
+    word.expect("only a NUL byte is refused").into()
 }
 
 /// Whether `c` is a control character, a line separator, or changes the direction of the text around it.
@@ -53,6 +61,15 @@ mod tests {
         ] {
             assert_eq!(escaped(name).to_string(), shown);
             assert_eq!(escaped(shown).to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn a_shell_reads_a_quoted_text_as_one_word() {
+        assert_eq!(quoted("/mnt/a-b_c.d:7@e"), "/mnt/a-b_c.d:7@e");
+        assert_eq!(quoted("/a b/$(id)"), "'/a b/$(id)'");
+        for text in ["", "it's `id` $HOME", "a\\b\"", "~/*;#", "Größe\n"] {
+            assert_eq!(shlex::split(&quoted(text)).unwrap(), [text]);
         }
     }
 }

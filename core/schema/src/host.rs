@@ -85,6 +85,13 @@ pub enum HostProblem {
         /// A service that names it.
         service: String,
     },
+    /// One of the agent's periodic checks keeps failing. Level 11.
+    FailingCheck {
+        /// What the agent cannot do, such as "list the swarm's services".
+        check: String,
+        /// The last error.
+        error: String,
+    },
 }
 
 impl HostProblem {
@@ -96,6 +103,7 @@ impl HostProblem {
             Self::StrandedFiles(_) | Self::UnappliedOption(_) | Self::ServiceVolume { .. } => {
                 Level::AGENT_PROBLEMS
             }
+            Self::FailingCheck { .. } => Level::FAILING_CHECKS,
         }
     }
 }

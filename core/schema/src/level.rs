@@ -147,6 +147,8 @@ impl Level {
 
     /// The task of a service claims its slot, which fences the task that it replaces.
     pub const TASK_CLAIMS: Self = Self(11);
+    /// Agents report the checks that keep failing.
+    pub const FAILING_CHECKS: Self = Self(11);
     /// The end of a session stays in a file's courtesy log when its content changes.
     pub const LASTING_SESSION_ENDS: Self = Self(11);
     /// Mounts follow a log of their own, whose leaders wake them when it grows.

@@ -3,19 +3,17 @@
 //! Waypoints prevent a second cluster only if all nodes have the same list of them, and the list of managers changes.
 //! So Swarm's own consensus picks the one host that may bootstrap: the first to create the config [`CLAIM`].
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bollard::Docker;
-use bollard::models::{
-    ConfigSpec, LocalNodeState, Node, NodeSpecAvailabilityEnum, NodeState, SwarmInfo, SystemInfo,
-};
 use futures::future::join_all;
+use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::engine::found;
+use crate::engine::models::{Info, Node, SwarmInfo};
+use crate::engine::{Docker, found};
 use crate::host_dir::HostDir;
 use crate::settings::{Settings, WAYPOINT_PORT};
 
@@ -28,12 +26,6 @@ const CLAIM_DATA: &str = "cG9seWZz";
 const MANAGERS_MAX: usize = 12;
 const SEEDS_MAX: usize = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns `None` if the engine is not in a swarm.
-pub(super) fn swarm(info: &SystemInfo) -> Option<&SwarmInfo> {
-    let swarm = info.swarm.as_ref();
-    swarm.filter(|swarm| swarm.local_node_state != Some(LocalNodeState::INACTIVE))
-}
 
 pub(super) struct Discovery {
     docker: Docker,
@@ -58,21 +50,18 @@ impl Discovery {
     }
 
     /// Sets the address, the waypoints and the permission to bootstrap.
-    pub(super) async fn fill(&mut self, info: &SystemInfo, settings: &mut Settings) -> Result<()> {
-        let Some(swarm) = swarm(info) else {
+    pub(super) async fn fill(&mut self, info: &Info, settings: &mut Settings) -> Result<()> {
+        let Some(swarm) = info.swarm() else {
             fill_standalone(Settings::load(&self.dir).unwrap_or_default(), settings);
             return Ok(());
         };
-        let address = swarm
-            .node_addr
-            .as_deref()
-            .and_then(|text| text.parse().ok());
+        let address = swarm.node_addr.parse().ok();
         let address: IpAddr = address.context("the engine has no swarm address yet")?;
-        let is_manager = swarm.control_available == Some(true);
+        let is_manager = swarm.is_manager;
         let mut hosts = managers(swarm, &[]);
         ensure!(!hosts.is_empty(), "the engine knows no swarm manager yet");
         if is_manager && !self.dir.has_joined() {
-            let nodes = self.docker.list_nodes(None).await?;
+            let nodes = self.docker.nodes().await?;
             let is_first_round = self.claimant.is_none();
             settings.bootstrap = self.claim().await?;
             // New waypoints restart a node that has not joined, which would interrupt the bootstrap.
@@ -97,22 +86,14 @@ impl Discovery {
 
     /// Creates the claim unless it exists. Returns whether it is this host's.
     async fn claim(&mut self) -> Result<bool> {
-        let existing = found(self.docker.inspect_config(CLAIM).await);
+        let existing = found(self.docker.config(CLAIM).await);
         let claimant = match existing.context("cannot read the bootstrap claim")? {
-            Some(config) => {
-                let id = config
-                    .spec
-                    .and_then(|spec| spec.labels?.remove(CLAIM_LABEL));
-                id.unwrap_or_default()
-            }
+            Some(mut config) => config.spec.labels.remove(CLAIM_LABEL).unwrap_or_default(),
             None => {
-                let created = self.docker.create_config(ConfigSpec {
-                    name: Some(CLAIM.into()),
-                    labels: Some(HashMap::from([(CLAIM_LABEL.into(), self.host_id.clone())])),
-                    data: Some(CLAIM_DATA.into()),
-                    templating: None,
-                });
-                created.await.context("cannot create the bootstrap claim")?;
+                let labels = json!({CLAIM_LABEL: self.host_id});
+                let spec = json!({"Name": CLAIM, "Labels": labels, "Data": CLAIM_DATA});
+                let created = self.docker.create_config(&spec).await;
+                created.context("cannot create the bootstrap claim")?;
                 self.host_id.clone()
             }
         };
@@ -142,8 +123,10 @@ fn fill_standalone(previous: Settings, settings: &mut Settings) {
 }
 
 /// The waypoints of the other managers.
-pub(super) fn other_managers(info: &SystemInfo) -> Vec<String> {
-    let others = swarm(info).map(|swarm| managers(swarm, swarm.node_id.as_slice()));
+pub(super) fn other_managers(info: &Info) -> Vec<String> {
+    let others = info
+        .swarm()
+        .map(|swarm| managers(swarm, std::slice::from_ref(&swarm.node_id)));
     others.into_iter().flatten().map(waypoint).collect()
 }
 
@@ -153,28 +136,24 @@ fn waypoint(host: IpAddr) -> String {
 
 /// The addresses of the managers, except those with the given node IDs.
 fn managers(swarm: &SwarmInfo, except: &[String]) -> BTreeSet<IpAddr> {
-    let peers = swarm.remote_managers.iter().flatten();
-    let peers = peers.filter(|peer| !peer.node_id.as_ref().is_some_and(|id| except.contains(id)));
-    let addresses = peers.filter_map(|peer| peer.addr.as_ref()?.parse::<SocketAddr>().ok());
+    let peers = swarm.remote_managers.iter();
+    let peers = peers.filter(|peer| !except.contains(&peer.node_id));
+    let addresses = peers.filter_map(|peer| peer.addr.parse::<SocketAddr>().ok());
     let sorted: BTreeSet<IpAddr> = addresses.map(|address| address.ip()).collect();
     sorted.into_iter().take(MANAGERS_MAX).collect()
 }
 
 /// The IDs of the nodes on which Swarm starts no task.
 fn without_agent(nodes: &[Node]) -> Vec<String> {
-    let unavailable = nodes.iter().filter(|node| {
-        let availability = node.spec.as_ref().and_then(|spec| spec.availability);
-        let state = node.status.as_ref().and_then(|status| status.state);
-        availability != Some(NodeSpecAvailabilityEnum::ACTIVE) || state != Some(NodeState::READY)
-    });
-    unavailable.filter_map(|node| node.id.clone()).collect()
+    let unavailable = nodes.iter().filter(|it| !it.is_active() || !it.is_ready());
+    unavailable.map(|node| node.id.clone()).collect()
 }
 
 /// Finds a few other hosts of the swarm that listen on the waypoint port.
 async fn probe(nodes: &[Node], own: IpAddr) -> Vec<IpAddr> {
     let hosts = nodes
         .iter()
-        .filter_map(|node| node.status.as_ref()?.addr.as_ref()?.parse().ok());
+        .filter_map(|node| node.status.addr.parse().ok());
     let is_other = |host: &IpAddr| *host != own && !host.is_unspecified() && !host.is_loopback();
     let probes = hosts.filter(is_other).map(async |host| {
         let connect = TcpStream::connect((host, WAYPOINT_PORT));
@@ -194,7 +173,7 @@ async fn probe(nodes: &[Node], own: IpAddr) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::from_value;
 
     use super::*;
 

@@ -7,30 +7,26 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use bollard::Docker;
-use bollard::models::{ContainerInspectResponse, ContainerSummary};
+use polyfs_supervisor::checks::Checks;
 
-use crate::engine::{self, found};
+use crate::engine::models::{Container, Details};
+use crate::engine::{Docker, found};
 use crate::exclusive;
 use crate::host_dir::HostDir;
 use crate::options::imply_exclusive;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) async fn watch(docker: Docker, dir: HostDir) {
+pub(super) async fn watch(docker: Docker, dir: HostDir, checks: Checks) {
     let mut enforcer = Enforcer {
         docker,
         dir,
         checked: BTreeSet::new(),
     };
-    let mut has_failed = false;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let result = enforcer.round().await;
-        if let (Err(error), false) = (&result, has_failed) {
-            tracing::warn!("cannot check which volumes must be exclusive; retrying: {error:#}");
-        }
-        has_failed = result.is_err();
+        checks.record("check which volumes must be exclusive", &result);
     }
 }
 
@@ -44,7 +40,7 @@ struct Enforcer {
 impl Enforcer {
     /// The engine lists the newest container first, so of several that share a volume, the oldest keeps it.
     async fn round(&mut self) -> Result<()> {
-        let running = self.docker.list_containers(None).await?;
+        let running = self.docker.running_containers().await?;
         let users: Vec<_> = running.iter().filter_map(User::of).collect();
         self.checked
             .retain(|id| users.iter().any(|user| user.id == *id));
@@ -74,7 +70,7 @@ impl Enforcer {
                     reason,
                     "volume cannot be made exclusive; stopping the container"
                 );
-                return engine::kill(&self.docker, container).await;
+                return Ok(self.docker.kill_container(container).await?);
             }
         }
         self.checked.insert(user.id.clone());
@@ -82,12 +78,9 @@ impl Enforcer {
     }
 
     /// Unlike the list, this waits for a container that is releasing its volumes.
-    async fn inspect_running(&self, id: &str) -> Result<Option<ContainerInspectResponse>> {
-        let details = found(self.docker.inspect_container(id, None).await)?;
-        Ok(details.filter(|details| {
-            let state = details.state.as_ref();
-            state.is_some_and(|state| state.pid.is_some_and(|pid| pid > 0))
-        }))
+    async fn inspect_running(&self, id: &str) -> Result<Option<Details>> {
+        let details = found(self.docker.inspect_container::<Details>(id).await)?;
+        Ok(details.filter(|it| it.state.pid > 0))
     }
 
     /// Describes another container of this host that has the volume. The cluster sees only one mount for both.
@@ -119,10 +112,9 @@ struct User {
 }
 
 impl User {
-    fn of(container: &ContainerSummary) -> Option<Self> {
-        let volumes = engine::volumes_of(container);
-        let id = container.id.clone().filter(|_| !volumes.is_empty())?;
-        Some(Self { id, volumes })
+    fn of(container: &Container) -> Option<Self> {
+        let (id, volumes) = (container.id.clone(), container.volumes());
+        (!volumes.is_empty()).then_some(Self { id, volumes })
     }
 
     fn has(&self, volume: &str) -> bool {
@@ -131,14 +123,11 @@ impl User {
 }
 
 /// The volumes for which a container has the option.
-fn requested(container: &ContainerInspectResponse) -> impl Iterator<Item = &str> {
-    let config = container.host_config.iter();
-    let mounts = config.flat_map(|config| config.mounts.iter().flatten());
-    mounts.filter_map(|mount| {
-        let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
-        let options = driver.options.as_ref()?;
+fn requested(container: &Details) -> impl Iterator<Item = &str> {
+    container.host_config.mounts.iter().filter_map(|mount| {
+        let options = &mount.volume_options.driver_config.options;
         let is_requested = imply_exclusive(|key| options.get(key).map(String::as_str));
-        mount.source.as_deref().filter(|_| is_requested)
+        is_requested.then_some(mount.source.as_str())
     })
 }
 

@@ -1,12 +1,12 @@
 //! Finds the hosts of the swarm that run no agent. Docker gives their containers local volumes without a warning.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use bollard::Docker;
-use bollard::models::{Node, NodeSpecAvailabilityEnum, NodeState, Service, Task, TaskState};
-use bollard::query_parameters::ListTasksOptions;
 use polyfs_schema::host::{MissingAgent, MissingAgentCause};
+
+use crate::engine::Docker;
+use crate::engine::models::{Node, Service, Task};
 
 /// A host counts once it has had no agent in this many surveys in a row. An update leaves a shorter gap.
 const SURVEYS_MIN: u32 = 3;
@@ -27,48 +27,41 @@ impl MissingAgents {
         docker: &Docker,
         service: Option<&str>,
     ) -> Result<Vec<MissingAgent>> {
-        let services = match service {
-            Some(service) => vec![service.to_owned()],
-            None => {
-                let all = docker.list_services(None).await?.into_iter();
-                all.filter(is_agent).filter_map(|it| it.id).collect()
-            }
+        let all: Vec<Service> = match service {
+            Some(_) => Vec::new(),
+            None => docker.services().await?,
         };
+        let agents = all.iter().filter(|it| is_agent(it));
+        let services = Vec::from_iter(agents.map(|it| it.id.as_str()).chain(service));
         let mut tasks = Vec::new();
         if !services.is_empty() {
-            let filters = Some(HashMap::from([("service".into(), services)]));
-            tasks = docker
-                .list_tasks(Some(ListTasksOptions { filters }))
-                .await?;
+            tasks = docker.tasks(&services).await?;
         }
-        Ok(self.update(&docker.list_nodes(None).await?, &tasks))
+        Ok(self.update(&docker.nodes().await?, &tasks))
     }
 
     /// A host that is down starts no container, and is left out.
     fn update(&mut self, nodes: &[Node], tasks: &[Task]) -> Vec<MissingAgent> {
         let (mut missing, mut absences) = (Vec::new(), BTreeMap::new());
         for node in nodes {
-            let is_up = node.status.as_ref().and_then(|it| it.state) == Some(NodeState::READY);
             let own = || tasks.iter().filter(|task| task.node_id == node.id);
-            if !is_up || own().any(|task| self.is_running(task)) {
+            if !node.is_ready() || own().any(|task| self.is_running(task)) {
                 continue;
             }
-            let id = node.id.clone().unwrap_or_default();
+            let id = node.id.clone();
             let count = self.absences.get(&id).map_or(1, |it| it.saturating_add(1));
             absences.insert(id.clone(), count);
             if count >= SURVEYS_MIN {
-                let name = node.description.as_ref().and_then(|it| it.hostname.clone());
+                let name = Some(&node.description.hostname).filter(|it| !it.is_empty());
                 missing.push(MissingAgent {
-                    name: name.unwrap_or_else(|| id.clone()),
+                    name: name.unwrap_or(&id).clone(),
                     orchestrator_id: id,
                     cause: cause(node, &own().collect::<Vec<_>>()),
                 });
             }
         }
-        let starting = tasks
-            .iter()
-            .filter(|task| state(task) == Some(TaskState::STARTING));
-        self.starting = starting.filter_map(|task| task.id.clone()).collect();
+        let starting = tasks.iter().filter(|task| task.is_starting());
+        self.starting = starting.map(|task| task.id.clone()).collect();
         self.absences = absences;
         missing.sort_by(|a, b| (&a.name, &a.orchestrator_id).cmp(&(&b.name, &b.orchestrator_id)));
         missing
@@ -76,36 +69,23 @@ impl MissingAgents {
 
     /// A task is starting until its host is ready. One that keeps failing has a new ID each time.
     fn is_running(&self, task: &Task) -> bool {
-        let has_lasted = || task.id.iter().any(|id| self.starting.contains(id));
-        match state(task) {
-            Some(TaskState::RUNNING) => true,
-            Some(TaskState::STARTING) => has_lasted(),
-            _ => false,
-        }
+        task.is_running() || (task.is_starting() && self.starting.contains(&task.id))
     }
 }
 
-fn state(task: &Task) -> Option<TaskState> {
-    task.status.as_ref()?.state
-}
-
 fn is_agent(service: &Service) -> bool {
-    let arguments = || {
-        let task = service.spec.as_ref()?.task_template.as_ref()?;
-        task.container_spec.as_ref()?.args.as_ref()
-    };
-    arguments().is_some_and(|words| words.iter().take(2).eq(["docker", "agent"]))
+    let words = &service.spec.task_template.container_spec.args;
+    words.iter().take(2).eq(["docker", "agent"])
 }
 
 fn cause(node: &Node, tasks: &[&Task]) -> MissingAgentCause {
-    let availability = node.spec.as_ref().and_then(|spec| spec.availability);
-    if availability != Some(NodeSpecAvailabilityEnum::ACTIVE) {
+    if !node.is_active() {
         return MissingAgentCause::Unschedulable;
     }
     let errors = tasks
         .iter()
-        .filter_map(|task| Some((&task.created_at, task.status.as_ref()?.err.as_deref()?)));
-    let is_assigned = |task: &&Task| task.desired_state != Some(TaskState::SHUTDOWN);
+        .filter_map(|task| Some((&task.created_at, task.status.err.as_deref()?)));
+    let is_assigned = |task: &&Task| task.desired_state != "shutdown";
     match errors.max() {
         Some((_, error)) => {
             MissingAgentCause::Failed(error.chars().take(CAUSE_CHARS_MAX).collect())

@@ -7,14 +7,12 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use bollard::Docker;
-use bollard::models::Plugin;
-use bollard::query_parameters::CreatePluginOptions;
 use polyfs_host::mount_table::MountTable;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-use crate::engine::{PLUGIN, found};
+use crate::engine::models::Plugin;
+use crate::engine::{Docker, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::lifecycle::Lifecycle;
 use crate::plugin::{HOST_DIR, MOUNT_ROOT, SOCKET_NAME};
@@ -23,7 +21,7 @@ const BACKING_DEVICES: &str = "/sys/devices/virtual/bdi";
 
 /// The plugin, if it uses the host directory `source`.
 pub(super) async fn installed_on(docker: &Docker, source: &Path) -> Result<Option<Plugin>> {
-    let plugin = found(docker.inspect_plugin(PLUGIN).await)?;
+    let plugin = found(docker.plugin().await)?;
     Ok(plugin.filter(|plugin| {
         let mut binds = plugin.settings.mounts.iter();
         binds.any(|bind| Path::new(&bind.source) == source)
@@ -36,7 +34,7 @@ pub(super) async fn check_disk(docker: &Docker, dir: &HostDir, source: &Path) ->
     if dir.0.exists() || installed_on(docker, source).await?.is_none() {
         return Ok(());
     }
-    let engine_root = docker.info().await?.docker_root_dir.unwrap_or_default();
+    let engine_root = docker.info().await?.docker_root_dir;
     let holds_engine = Path::new(&engine_root).starts_with(source.with_file_name(""));
     let mut mounts = MountTable::read()?.into_entries().into_iter();
     let is_new_disk =
@@ -52,12 +50,8 @@ pub(super) async fn check_disk(docker: &Docker, dir: &HostDir, source: &Path) ->
 /// Makes sure that the plugin is enabled on the host directory `source`, which the agent sees as `dir`.
 pub(super) async fn ensure(docker: &Docker, dir: &HostDir, source: &Path) -> Result<()> {
     let lifecycle = Lifecycle::lock(docker, Some(dir)).await?;
-    if let Some(plugin) = found(docker.inspect_plugin(PLUGIN).await)? {
-        let installed = plugin
-            .settings
-            .mounts
-            .first()
-            .map_or("", |mount| &mount.source);
+    if let Some(plugin) = found(docker.plugin().await)? {
+        let installed = plugin.host_dir().unwrap_or_default();
         ensure!(
             Path::new(installed) == source,
             "the installed plugin uses {installed}, not {}; restore POLYFS_DIR, or run `polyfs docker uninstall` and move the directory",
@@ -68,11 +62,7 @@ pub(super) async fn ensure(docker: &Docker, dir: &HostDir, source: &Path) -> Res
         }
         lifecycle.enable_again().await?;
     } else {
-        let options = CreatePluginOptions {
-            name: PLUGIN.into(),
-        };
-        let body = bollard::body_full(archive(source)?.into());
-        let created = docker.create_plugin(options, body).await;
+        let created = docker.create_plugin(archive(source)?).await;
         created.context("cannot create the plugin")?;
         lifecycle.enable().await?;
     }

@@ -3,18 +3,20 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use bollard::Docker;
+use polyfs_schema::escape::quoted;
 use polyfs_schema::host::{HostProblem, HostReport, Installation};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::recovery::supersedes;
+use polyfs_supervisor::checks::Checks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::discovery;
 use super::missing_agents::MissingAgents;
+use crate::declared::SWARM_CHECK;
+use crate::engine::Docker;
 use crate::host_dir::{Entry, HostDir};
 use crate::lifecycle::Lifecycle;
-use crate::{command, engine, stranded, unshadow};
+use crate::{command, stranded, unshadow};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// An unchanged report is sent this often. The response also reveals a recovery.
@@ -30,6 +32,7 @@ pub(super) struct HostReporter {
     /// The host directory, as the host sees it.
     host_path: String,
     missing_agents: MissingAgents,
+    checks: Checks,
     report: HostReport,
     /// When the cluster last received the current report.
     sent_at: Option<Instant>,
@@ -37,12 +40,18 @@ pub(super) struct HostReporter {
 
 impl HostReporter {
     /// Saves a first report, from which the node and the commands learn how they were installed.
-    pub(super) async fn new(docker: Docker, dir: HostDir, host_path: String) -> Result<Self> {
+    pub(super) async fn new(
+        docker: Docker,
+        dir: HostDir,
+        host_path: String,
+        checks: Checks,
+    ) -> Result<Self> {
         let mut reporter = Self {
             docker,
             dir,
             host_path,
             missing_agents: MissingAgents::default(),
+            checks,
             report: HostReport::default(),
             sent_at: None,
         };
@@ -55,8 +64,8 @@ impl HostReporter {
         let mut last_error = None;
         loop {
             let has_stale_secret = *has_stale_secret.borrow();
-            let surveyed = self.survey(has_stale_secret).await;
-            let error = surveyed.and(self.send().await).err();
+            let saved = self.update(has_stale_secret).await;
+            let error = saved.and(self.send().await).err();
             let error = error.map(|error| format!("{error:#}"));
             if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
                 tracing::info!(error, "cannot report to the cluster; retrying");
@@ -69,25 +78,37 @@ impl HostReporter {
     /// A report without findings, and whether the host is a manager.
     async fn identify(&self) -> Result<(HostReport, bool)> {
         let info = self.docker.info().await?;
-        let containers = self.docker.list_containers(None).await?.into_iter();
+        let containers = self.docker.running_containers().await?.into_iter();
         let service = containers
-            .filter(engine::is_agent)
-            .find_map(|container| container.labels?.remove(SERVICE_LABEL));
-        let (dir, swarm) = (self.host_path.clone(), discovery::swarm(&info));
+            .filter(|container| container.is_agent())
+            .find_map(|mut container| container.labels.remove(SERVICE_LABEL));
+        let (dir, swarm) = (self.host_path.clone(), info.swarm());
         let report = HostReport {
-            name: info.name.clone().unwrap_or_default(),
+            name: info.name.clone(),
             installation: match service {
                 Some(service) => Installation::Swarm { dir, service },
                 None => Installation::Docker { dir },
             },
-            orchestrator_id: swarm.and_then(|swarm| swarm.node_id.clone()),
+            orchestrator_id: swarm.map(|swarm| swarm.node_id.clone()),
             ..HostReport::default()
         };
-        let is_manager = swarm.is_some_and(|swarm| swarm.control_available == Some(true));
+        let is_manager = swarm.is_some_and(|swarm| swarm.is_manager);
         Ok((report, is_manager))
     }
 
-    async fn survey(&mut self, has_stale_secret: bool) -> Result<()> {
+    /// Saves a new report. If the survey fails, that keeps the last findings.
+    async fn update(&mut self, has_stale_secret: bool) -> Result<()> {
+        let surveyed = self.survey(has_stale_secret).await;
+        self.checks.record("check its host's volumes", &surveyed);
+        let mut report = surveyed.unwrap_or_else(|_| self.report.clone());
+        let problems = &mut report.problems;
+        problems.retain(|it| !matches!(it, HostProblem::FailingCheck { .. }));
+        problems.extend(self.checks.problems(Instant::now()));
+        self.log_new_problems(&report);
+        self.save(report)
+    }
+
+    async fn survey(&mut self, has_stale_secret: bool) -> Result<HostReport> {
         let (mut report, is_manager) = self.identify().await?;
         for volume in unshadow::shadowing_volumes(&self.docker, &self.dir).await? {
             report
@@ -109,10 +130,11 @@ impl HostReporter {
             };
             // This fails while the swarm has no leader, which must not hide the host's own problems.
             let missing = timeout(TIMEOUT, self.missing_agents.survey(&self.docker, service));
-            report.missing_agents = missing.await.ok().and_then(Result::ok);
+            let missing = missing.await.context("timed out").flatten();
+            self.checks.record(SWARM_CHECK, &missing);
+            report.missing_agents = missing.ok();
         }
-        self.log_new_problems(&report);
-        self.save(report)
+        Ok(report)
     }
 
     fn log_new_problems(&self, new: &HostReport) {
@@ -131,7 +153,7 @@ impl HostReporter {
                 tracing::warn!(
                     volume,
                     "a local volume shadows a cluster volume; stop its containers, and run `{}/polyfs docker unshadow {volume}` on this host",
-                    self.host_path
+                    quoted(&self.host_path)
                 );
             }
         }

@@ -8,19 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use bollard::Docker;
 use futures::future::join_all;
+use polyfs_supervisor::checks::Checks;
 
 use super::retry::{Run, Verdict, Verdicts};
 use crate::control::{self, Container, Request, Response};
-use crate::engine::{self, found};
+use crate::engine::models::Details;
+use crate::engine::{Docker, found};
 use crate::host_dir::HostDir;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How many rounds follow a mount's death. A container that was starting at that moment is listed only later.
 const ROUNDS: u32 = 5;
 
-pub(super) async fn watch(docker: Docker, dir: HostDir, verdicts: Arc<Verdicts>) {
+pub(super) async fn watch(docker: Docker, dir: HostDir, verdicts: Arc<Verdicts>, checks: Checks) {
     let (mut epoch, mut rounds_left) = (String::new(), 0);
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -31,36 +32,33 @@ pub(super) async fn watch(docker: Docker, dir: HostDir, verdicts: Arc<Verdicts>)
             (epoch, rounds_left) = (response.mount_epoch, ROUNDS);
         }
         if rounds_left > 0 {
-            match restart_disconnected(&docker, &dir, &verdicts).await {
-                Ok(()) => rounds_left -= 1,
-                Err(error) => {
-                    tracing::warn!("cannot restart containers with dead mounts: {error:#}")
-                }
-            }
+            let result = restart_disconnected(&docker, &dir, &verdicts).await;
+            checks.record("restart containers with dead mounts", &result);
+            rounds_left -= u32::from(result.is_ok());
         }
     }
 }
 
 async fn restart_disconnected(docker: &Docker, dir: &HostDir, verdicts: &Verdicts) -> Result<()> {
-    let mut runs = BTreeMap::new();
+    let (mut runs, mut inspected) = (BTreeMap::new(), Ok(()));
     let (mut request, mut tasks) = (Request::default(), BTreeSet::new());
-    for container in docker.list_containers(None).await? {
-        let volumes = engine::volumes_of(&container);
-        let Some(id) = container.id.clone().filter(|_| !volumes.is_empty()) else {
+    for container in docker.running_containers().await? {
+        let (id, volumes) = (container.id.clone(), container.volumes());
+        if volumes.is_empty() {
             continue;
-        };
-        if engine::is_task(&container) {
+        }
+        if container.is_task() {
             tasks.insert(id.clone());
         }
-        let details = found(docker.inspect_container(&id, None).await)?;
-        if let Some(details) = details
-            && let Some(pid) = details
-                .state
-                .as_ref()
-                .and_then(|it| it.pid?.try_into().ok())
-        {
-            runs.insert(id.clone(), Run::of(&details));
-            request.containers.push(Container { id, pid, volumes });
+        match found(docker.inspect_container::<Details>(&id).await) {
+            Ok(Some(details)) => {
+                let pid = details.state.pid;
+                runs.insert(id.clone(), Run::of(&details));
+                request.containers.push(Container { id, pid, volumes });
+            }
+            Ok(None) => {}
+            // The other containers must not wait for this one.
+            Err(error) => inspected = Err(error.into()),
         }
     }
     let response = control::call(dir, &request).await?;
@@ -77,7 +75,7 @@ async fn restart_disconnected(docker: &Docker, dir: &HostDir, verdicts: &Verdict
         }
     }
     let results = join_all(remedies.iter().map(|&(id, it)| apply(docker, id, it))).await;
-    results.into_iter().collect()
+    results.into_iter().chain([inspected]).collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,9 +115,9 @@ async fn apply(docker: &Docker, id: &str, remedy: Remedy) -> Result<()> {
         tracing::info!(container = id, "mount died; restarting the container");
     }
     if remedy == Remedy::Restart {
-        found(docker.restart_container(id, None).await)?;
+        found(docker.restart_container(id).await)?;
     } else {
-        engine::kill(docker, id).await?;
+        docker.kill_container(id).await?;
     }
     Ok(())
 }

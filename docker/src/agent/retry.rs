@@ -8,14 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bollard::Docker;
-use bollard::models::{
-    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum as State,
-    RestartPolicyNameEnum as Policy,
-};
-use bollard::query_parameters::ListContainersOptions;
 use parking_lot::Mutex;
 use polyfs_schema::task::{Task, TaskReply, TaskRequest};
+use polyfs_supervisor::checks::Checks;
 use polyfs_supervisor::volumes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,7 +19,8 @@ use tokio::time::sleep;
 
 use crate::control::{self, Request};
 use crate::declared::parse_time_ms;
-use crate::engine::{self, found};
+use crate::engine::models::{Container, Details};
+use crate::engine::{Docker, Error, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::tasks;
 
@@ -61,19 +57,11 @@ impl Run {
         }
     }
 
-    pub(super) fn of(container: &ContainerInspectResponse) -> Self {
-        let policy = || {
-            container
-                .host_config
-                .as_ref()?
-                .restart_policy
-                .as_ref()?
-                .name
-        };
-        let state = container.state.as_ref();
+    pub(super) fn of(container: &Details) -> Self {
+        let policy = container.host_config.restart_policy.name.as_str();
         Self {
-            started_at: state.and_then(|state| state.started_at.clone()),
-            has_policy: !matches!(policy(), None | Some(Policy::EMPTY | Policy::NO)),
+            started_at: container.state.started_at.clone(),
+            has_policy: !matches!(policy, "" | "no"),
         }
     }
 }
@@ -128,14 +116,10 @@ impl Verdicts {
         }
     }
 
-    fn must_start(&self, id: &str, container: &ContainerInspectResponse) -> bool {
-        let Some(state) = container
-            .state
-            .as_ref()
-            .filter(|it| it.running != Some(true))
-        else {
+    fn must_start(&self, id: &str, container: &Details) -> bool {
+        if container.state.running {
             return false;
-        };
+        }
         let run = Run::of(container);
         if let Some((_, verdict)) = self.all.lock().get(id).filter(|(known, _)| *known == run) {
             return *verdict != Verdict::Superseded;
@@ -144,7 +128,7 @@ impl Verdicts {
         if is_due {
             tracing::info!(
                 container = id,
-                error = state.error,
+                error = container.state.error,
                 "start failed on a volume; retrying"
             );
             // The next start may fail for another reason, such as a container that this one depends on.
@@ -154,9 +138,9 @@ impl Verdicts {
     }
 }
 
-fn has_failed_on_volume(container: &ContainerInspectResponse) -> bool {
-    let error = container.state.as_ref().and_then(|it| it.error.as_ref());
-    error.is_some_and(|error| VOLUME_ERRORS.iter().any(|it| error.contains(it)))
+fn has_failed_on_volume(container: &Details) -> bool {
+    let error = &container.state.error;
+    VOLUME_ERRORS.iter().any(|it| error.contains(it))
 }
 
 /// An image's name without its registry, tag and digest. A successor may run another version.
@@ -175,10 +159,10 @@ fn may_have_successor(reply: &TaskReply, container: &Value) -> bool {
     !matches!(reply, TaskReply::Tasks(all) if !all.iter().any(|it| succeeds(it, container)))
 }
 
-fn is_candidate(container: &ContainerSummary) -> bool {
-    matches!(container.state, Some(State::CREATED | State::EXITED))
-        && !engine::volumes_of(container).is_empty()
-        && !engine::is_task(container)
+fn is_candidate(container: &Container) -> bool {
+    matches!(container.state.as_str(), "created" | "exited")
+        && !container.volumes().is_empty()
+        && !container.is_task()
 }
 
 #[derive(Clone)]
@@ -189,24 +173,26 @@ pub(super) struct Starter {
 }
 
 impl Starter {
-    pub(super) async fn watch(self) {
+    pub(super) async fn watch(self, checks: Checks) {
         while self.verdicts.is_new && self.exempt_earlier_failures().await.is_err() {
             sleep(SCAN_INTERVAL).await;
         }
         let mut tasks = BTreeMap::new();
         loop {
-            if let Err(error) = self.scan(&mut tasks).await {
-                polyfs_log::debug!("cannot look for stopped containers: {error:#}");
-            }
+            checks.record("look for stopped containers", &self.scan(&mut tasks).await);
             sleep(SCAN_INTERVAL).await;
         }
     }
 
     /// An earlier release did not retry, so the user may have replaced a container that failed under it.
     async fn exempt_earlier_failures(&self) -> Result<()> {
-        let stopped = self.containers().await?.into_iter().filter(is_candidate);
-        for id in stopped.filter_map(|container| container.id) {
-            let container = found(self.docker.inspect_container(&id, None).await)?;
+        let stopped = self.docker.all_containers().await?.into_iter();
+        for Container { id, .. } in stopped.filter(is_candidate) {
+            let container = match self.docker.inspect_container(&id).await {
+                // It is gone, or too damaged to start.
+                Err(Error::Refused(..)) => None,
+                result => Some(result?),
+            };
             if let Some(container) = container.filter(has_failed_on_volume) {
                 let verdict = (Run::of(&container), Verdict::Superseded);
                 self.verdicts.all.lock().entry(id).or_insert(verdict);
@@ -216,23 +202,15 @@ impl Starter {
         Ok(())
     }
 
-    async fn containers(&self) -> Result<Vec<ContainerSummary>> {
-        let options = ListContainersOptions {
-            all: true,
-            ..ListContainersOptions::default()
-        };
-        Ok(self.docker.list_containers(Some(options)).await?)
-    }
-
     /// Each container gets a task, because the engine does not respond about one that it is starting.
     async fn scan(&self, tasks: &mut BTreeMap<String, JoinHandle<()>>) -> Result<()> {
         let mut removed = self.verdicts.all.lock().clone();
-        let containers = self.containers().await?;
+        let containers = self.docker.all_containers().await?;
         tasks.retain(|_, task| !task.is_finished());
         for container in containers {
-            let volumes = engine::volumes_of(&container);
+            let volumes = container.volumes();
             let is_candidate = is_candidate(&container);
-            let id = container.id.unwrap_or_default();
+            let id = container.id;
             removed.remove(&id);
             if is_candidate && !tasks.contains_key(&id) {
                 tasks.insert(id.clone(), tokio::spawn(self.clone().retry(id, volumes)));
@@ -267,7 +245,7 @@ impl Starter {
             if self.due_run(id).await?.is_none() {
                 break;
             }
-            let Err(error) = self.docker.start_container(id, None).await else {
+            let Err(error) = self.docker.start_container(id).await else {
                 tracing::info!(container = id, "started the container");
                 break;
             };
@@ -283,7 +261,7 @@ impl Starter {
     /// The container's last run, if it must be started.
     async fn due_run(&self, id: &str) -> Result<Option<Run>> {
         control::call(&self.dir, &Request::default()).await?;
-        let container = found(self.docker.inspect_container(id, None).await)?;
+        let container = found(self.docker.inspect_container::<Details>(id).await)?;
         let container = container.filter(|it| self.verdicts.must_start(id, it));
         Ok(container.as_ref().map(Run::of))
     }
@@ -293,7 +271,7 @@ impl Starter {
         if self.verdicts.all.lock().get(id) != Some(&(run.clone(), Verdict::StartAlone)) {
             return Ok(false);
         }
-        let own = serde_json::to_value(self.docker.inspect_container(id, None).await?)?;
+        let own = self.docker.inspect_container(id).await?;
         for name in names {
             let reply = tasks::request(&self.dir, &TaskRequest::List(name.clone())).await?;
             if may_have_successor(&reply, &own) {
@@ -331,7 +309,7 @@ mod tests {
         assert!(!may_have_successor(&TaskReply::Tasks(vec![]), &json!({})));
     }
 
-    fn stopped(policy: &str, started_at: &str, error: &str) -> ContainerInspectResponse {
+    fn stopped(policy: &str, started_at: &str, error: &str) -> Details {
         let state = json!({"Running": false, "StartedAt": started_at, "Error": error});
         let config = json!({"RestartPolicy": {"Name": policy}});
         serde_json::from_value(json!({"State": state, "HostConfig": config})).unwrap()

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Error, Result, anyhow};
-use bollard::Docker;
-use bollard::query_parameters::ListVolumesOptions;
 use tokio::time::sleep;
 
 use super::registration;
 use crate::control::{self, Request, Response};
+use crate::engine::Docker;
 use crate::host_dir::{Entry, HostDir};
 use crate::lifecycle::Lifecycle;
 use crate::stranded;
@@ -162,8 +161,8 @@ async fn is_stranding_files(docker: &Docker, dir: &HostDir) -> Result<bool> {
     if directories.is_empty() {
         return Ok(false);
     }
-    let list = docker.list_volumes(None::<ListVolumesOptions>).await?;
-    Ok(list.volumes.iter().flatten().any(|volume| {
+    let list = docker.volumes(None).await?;
+    Ok(list.iter().any(|volume| {
         let name = Path::new(&volume.mountpoint).file_name();
         directories.iter().any(|it| it.file_name() == name)
     }))

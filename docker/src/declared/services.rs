@@ -1,15 +1,14 @@
 //! Reads the volumes and options in the services of a swarm.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use bollard::Docker;
-use bollard::models::SwarmInfo;
 use polyfs_schema::task::Service;
 use serde_json::Value;
 
 use super::{Declared, Source, Survey, mounted, parse_time_ms};
-use crate::engine;
+use crate::engine::{self, Docker};
 
 const SLOT: &str = "{{.Task.Slot}}";
 
@@ -17,33 +16,30 @@ const SLOT: &str = "{{.Task.Slot}}";
 pub enum Membership {
     /// It is in no swarm.
     Standalone,
-    /// Only the managers' report tells.
+    /// Only the managers' report tells. So it is for an engine whose socket is elsewhere.
     Worker,
     Manager(Survey),
 }
 
 /// # Errors
-/// If the engine is unreachable, or the swarm has no leader.
+/// If the engine fails or does not respond, or the swarm has no leader.
 pub async fn membership(socket: &str) -> Result<Membership> {
+    if !Path::new(socket).exists() {
+        return Ok(Membership::Worker);
+    }
     let docker = engine::connect(socket).await?;
-    let info = docker.info().await?.swarm.unwrap_or_default();
-    Ok(match info {
-        SwarmInfo {
-            control_available: Some(true),
-            ..
-        } => Membership::Manager(survey(&docker).await?),
-        SwarmInfo {
-            node_id: Some(id), ..
-        } if !id.is_empty() => Membership::Worker,
-        _ => Membership::Standalone,
+    Ok(match docker.info().await?.swarm() {
+        Some(swarm) if swarm.is_manager => Membership::Manager(survey(&docker).await?),
+        Some(_) => Membership::Worker,
+        None => Membership::Standalone,
     })
 }
 
 /// Fails with the status 503 on any host but a manager.
 pub(crate) async fn survey(docker: &Docker) -> Result<Survey> {
-    let swarm = docker.inspect_swarm().await?.id;
-    let services = serde_json::to_value(docker.list_services(None).await?)?;
-    Ok(read(&swarm.context("the swarm has no ID")?, &services))
+    let swarm = docker.swarm().await?;
+    let id = swarm["ID"].as_str().context("the swarm has no ID")?;
+    Ok(read(id, &docker.services().await?))
 }
 
 fn read(swarm: &str, services: &Value) -> Survey {
@@ -139,5 +135,19 @@ mod tests {
         let is_named = |volume| users.keys().any(|it| names_volume(it, volume));
         assert_eq!(["db", "c-12"].map(is_named), [true; 2]);
         assert_eq!(["db2", "c-", "c-x", "nfs"].map(is_named), [false; 4]);
+    }
+
+    #[tokio::test]
+    async fn a_locked_manager_is_not_standalone_and_a_failed_list_is_an_error() {
+        let of = async |swarm| {
+            let (dir, _) = engine::fake::engine([("/info", json!({"Swarm": swarm}))]).await;
+            membership(dir.path().join("docker.sock").to_str().unwrap()).await
+        };
+        let locked = of(json!({"LocalNodeState": "locked", "NodeID": ""})).await;
+        assert!(matches!(locked, Ok(Membership::Worker)));
+        let alone = of(json!({"LocalNodeState": "inactive"})).await;
+        assert!(matches!(alone, Ok(Membership::Standalone)));
+        let manager = json!({"LocalNodeState": "active", "ControlAvailable": true});
+        assert!(of(manager).await.is_err());
     }
 }

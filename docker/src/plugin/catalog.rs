@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::root_options::RootOptions;
 use crate::command;
 use crate::host_dir::{Entry, HostDir};
+use crate::mode;
 use crate::options::{EXCLUSIVE, FROM, create_command, imply_exclusive};
 
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
@@ -157,7 +158,11 @@ impl Catalog {
         name: &str,
         options: &BTreeMap<String, String>,
     ) -> Result<()> {
-        let words = create_command(name, options)?;
+        let mut meant = options.clone();
+        if let Some(text) = meant.get_mut(mode::KEY) {
+            *text = mode::meant(text)?;
+        }
+        let words = create_command(name, &meant)?;
         let arguments: Vec<_> = words.iter().map(String::as_str).collect();
         let limit = if options.contains_key(FROM) {
             CLONE_TIMEOUT

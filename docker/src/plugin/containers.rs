@@ -106,7 +106,7 @@ pub(super) async fn may_be_starting(ids: &[String]) -> bool {
     let inspect_all = async {
         let socket = host_root().join(ENGINE_SOCKET);
         let docker = engine::connect(&socket.to_string_lossy()).await?;
-        for details in join_all(ids.iter().map(|id| docker.inspect_container(id, None))).await {
+        for details in join_all(ids.iter().map(|id| docker.inspect_container::<Value>(id))).await {
             found(details)?;
         }
         anyhow::Ok(())

@@ -7,17 +7,11 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bollard::Docker;
-use bollard::errors::Error;
-use bollard::models::{
-    Node, NodeState, Secret, SecretSpec, Service, ServiceSpec, ServiceUpdateStatusStateEnum, Task,
-    TaskSpec, TaskSpecContainerSpecSecrets as Reference, TaskSpecRestartPolicyConditionEnum,
-    TaskState,
-};
-use bollard::query_parameters::UpdateServiceOptions;
+use serde_json::{Value, json};
 
 use super::{Progress, Step};
-use crate::engine::found;
+use crate::engine::models::{Node, Secret, Service, ServiceSpec, Task, TaskSpec};
+use crate::engine::{Docker, Error, found};
 
 const ADD: &str = "-add";
 const SWAP: &str = "-swap";
@@ -32,7 +26,7 @@ pub(super) struct Swarm {
     /// The name of the agent's service.
     agent: String,
     /// This host's ID in the swarm.
-    node: Option<String>,
+    node: String,
     secrets: Secrets,
     /// The number of updates, by service and secret.
     updates: BTreeMap<(String, String), u32>,
@@ -47,21 +41,19 @@ struct Secrets {
 
 impl Secrets {
     fn get(&self, suffix: &str) -> Option<&Secret> {
-        let name = Some(format!("{}{suffix}", self.name));
-        let mut all = self.all.iter();
-        all.find(|it| it.spec.as_ref().is_some_and(|spec| spec.name == name))
+        let name = format!("{}{suffix}", self.name);
+        self.all.iter().find(|it| it.spec.name == name)
     }
 
     fn id(&self, suffix: &str) -> Option<&String> {
-        self.get(suffix)?.id.as_ref()
+        Some(&self.get(suffix)?.id)
     }
 
     /// The current step, and the suffix of its secret.
     fn step(&self) -> (Step, &'static str) {
-        let labels = self
+        let follows = self
             .get("")
-            .and_then(|it| it.spec.as_ref()?.labels.as_ref());
-        let follows = labels.and_then(|it| it.get(FOLLOWS_LABEL));
+            .and_then(|it| it.spec.labels.get(FOLLOWS_LABEL));
         match (self.id(ADD), self.id(SWAP)) {
             (_, Some(swap)) if follows != Some(swap) => (Step::Swapped, SWAP),
             (Some(_), None) => (Step::Added, ADD),
@@ -73,23 +65,26 @@ impl Secrets {
         self.get(ADD).or(self.get(SWAP)).is_some()
     }
 
-    fn includes(&self, reference: &Reference) -> bool {
-        reference.secret_name.as_deref().map(base_name) == Some(&self.name)
+    fn includes(&self, name: &str) -> bool {
+        base_name(name) == self.name
     }
 
-    fn is_outdated(&self, task: Option<&TaskSpec>) -> bool {
-        let current = self.id(self.step().1);
-        references(task).any(|it| self.includes(it) && it.secret_id.as_ref() != current)
+    fn is_outdated(&self, task: &TaskSpec) -> bool {
+        let (current, mut all) = (self.id(self.step().1), task.container_spec.secrets.iter());
+        all.any(|it| self.includes(&it.secret_name) && Some(&it.secret_id) != current)
     }
 
-    /// `spec` with the current secret, under the same file name, owner and mode.
-    fn moved(&self, mut spec: ServiceSpec) -> ServiceSpec {
+    /// `spec` with the current secret, under the same file name, owner and mode. An update resets every field that it
+    /// omits, so this edits the engine's own JSON.
+    fn moved(&self, mut spec: Value) -> Value {
         let (_, suffix) = self.step();
-        let task = spec.task_template.as_mut();
-        let all = task.and_then(|it| it.container_spec.as_mut()?.secrets.as_mut());
-        for reference in all.into_iter().flatten().filter(|it| self.includes(it)) {
-            reference.secret_id = self.id(suffix).cloned();
-            reference.secret_name = Some(format!("{}{suffix}", self.name));
+        let all = spec.pointer_mut("/TaskTemplate/ContainerSpec/Secrets");
+        for reference in all.and_then(Value::as_array_mut).into_iter().flatten() {
+            let name = reference["SecretName"].as_str();
+            if name.is_some_and(|it| self.includes(it)) {
+                reference["SecretID"] = json!(self.id(suffix));
+                reference["SecretName"] = json!(format!("{}{suffix}", self.name));
+            }
         }
         spec
     }
@@ -97,14 +92,14 @@ impl Secrets {
 
 impl Swarm {
     pub(super) async fn open(docker: Docker, agent: String) -> Result<Self> {
-        let info = docker.info().await?.swarm.unwrap_or_default();
+        let info = docker.info().await?.swarm;
         ensure!(
-            info.control_available == Some(true),
+            info.is_manager,
             "this host is not a Swarm manager; run this command on one"
         );
-        let service = docker.inspect_service(&agent, None).await;
+        let service = docker.service::<Service>(&agent).await;
         let service = service.with_context(|| format!("cannot inspect the service {agent}"))?;
-        let name = secret_name(&service.spec.unwrap_or_default()).with_context(|| {
+        let name = secret_name(&service.spec).with_context(|| {
             format!("POLYFS_SECRET_FILE of the service {agent} is not a Docker secret; change the secret files as docs/guides/security.md describes")
         })?;
         ensure!(
@@ -135,30 +130,29 @@ impl Swarm {
 
     async fn move_services(&mut self) -> Result<Option<String>> {
         // In this order, no service is ahead of the secrets, so none is moved back.
-        let services = self.docker.list_services(None).await?;
-        self.secrets.all = self.docker.list_secrets(None).await?;
-        let nodes = self.docker.list_nodes(None).await?;
-        let tasks = self.docker.list_tasks(None).await?;
+        let services: Vec<Service> = self.docker.services().await?;
+        self.secrets.all = self.docker.secrets().await?;
+        let nodes = self.docker.nodes().await?;
+        let tasks = self.docker.tasks(&[]).await?;
         let (mut pending, mut has_agent) = (None, false);
         for service in &services {
-            let spec = service.spec.clone().unwrap_or_default();
-            let (name, template) = (spec.name.clone().unwrap_or_default(), &spec.task_template);
-            if !references(template.as_ref()).any(|it| self.secrets.includes(it)) {
+            let (spec, name) = (&service.spec, &service.spec.name);
+            let mut references = spec.task_template.container_spec.secrets.iter();
+            if !references.any(|it| self.secrets.includes(&it.secret_name)) {
                 continue;
             }
-            let is_outdated = self.secrets.is_outdated(template.as_ref());
+            let is_outdated = self.secrets.is_outdated(&spec.task_template);
             ensure!(
-                !runs_once(&spec) || (self.secrets.is_rotating() && !is_outdated),
+                !runs_once(spec) || (self.secrets.is_rotating() && !is_outdated),
                 "the service {name} uses the secret, and an update would run its one-time command again; remove it, or deploy it with a restart policy"
             );
             let mut own = tasks.iter().filter(|it| it.service_id == service.id);
-            let is_agent = name == self.agent;
+            let is_agent = *name == self.agent;
             has_agent |= is_agent && own.clone().any(|it| it.node_id == self.node && is_live(it));
             let mut behind = own.find_map(|it| lag(&self.secrets, it, &nodes, is_agent));
-            let state = service.update_status.as_ref().and_then(|it| it.state);
-            let is_paused = state == Some(ServiceUpdateStatusStateEnum::PAUSED);
+            let is_paused = service.update_status.state == "paused";
             if is_outdated || (is_paused && behind.is_some() && self.secrets.is_rotating()) {
-                self.update(service, &name, spec).await?;
+                self.update(service).await?;
                 behind = Some("is being updated".into());
             }
             pending = pending.or(behind.map(|it| format!("the service {name} {it}")));
@@ -169,27 +163,26 @@ impl Swarm {
         if pending.is_none() && self.secrets.step().0 == Step::Single {
             // `NAME-add` alone would mean the first step.
             for id in [ADD, SWAP].into_iter().filter_map(|it| self.secrets.id(it)) {
-                found(self.docker.delete_secret(id).await)?;
+                found(self.docker.remove_secret(id).await)?;
             }
         }
         Ok(pending)
     }
 
-    async fn update(&mut self, service: &Service, name: &str, spec: ServiceSpec) -> Result<()> {
-        let key = (name.into(), self.secrets.step().1.into());
+    async fn update(&mut self, service: &Service) -> Result<()> {
+        let (id, name) = (&service.id, &service.spec.name);
+        let key = (name.clone(), self.secrets.step().1.into());
         let count = self.updates.entry(key).or_default();
         if *count == UPDATES_MAX {
             bail!(
                 "Swarm keeps pausing or rolling back the update of {name}; `docker service ps --no-trunc {name}` gives the cause"
             );
         }
-        let version = service.version.as_ref().and_then(|it| it.index);
-        let options = UpdateServiceOptions {
-            version: version.unwrap_or_default().try_into()?,
-            ..UpdateServiceOptions::default()
-        };
-        let spec = self.secrets.moved(spec);
-        let updated = self.docker.update_service(name, spec, options, None).await;
+        let mut current: Value = self.docker.service(id).await?;
+        let spec = self.secrets.moved(current["Spec"].take());
+        // With the listed version, the engine refuses this if the service has changed since.
+        let version = service.version.index;
+        let updated = self.docker.update_service(id, version, &spec).await;
         updated.with_context(|| format!("cannot update the service {name}"))?;
         *count += 1;
         Ok(())
@@ -198,9 +191,10 @@ impl Swarm {
     /// Creates the secret of the next step, unless another manager has.
     pub(super) async fn publish(&self, content: &str) -> Result<()> {
         let (step, current) = self.secrets.step();
-        let current = self.secrets.get(current).cloned().unwrap_or_default();
-        let mut labels = current.spec.and_then(|it| it.labels).unwrap_or_default();
-        labels.insert(FOLLOWS_LABEL.into(), current.id.unwrap_or_default());
+        let current = self.secrets.get(current);
+        let mut labels = current.map(|it| it.spec.labels.clone()).unwrap_or_default();
+        let follows = current.map(|it| it.id.clone()).unwrap_or_default();
+        labels.insert(FOLLOWS_LABEL.into(), follows);
         let suffix = match step {
             Step::Single => ADD,
             Step::Added => SWAP,
@@ -208,22 +202,12 @@ impl Swarm {
         };
         let name = format!("{}{suffix}", self.secrets.name);
         if let Some(retired) = self.secrets.id(suffix) {
-            let removed = found(self.docker.delete_secret(retired).await);
+            let removed = found(self.docker.remove_secret(retired).await);
             removed.with_context(|| format!("cannot remove the Docker secret {name}"))?;
         }
-        let spec = SecretSpec {
-            name: Some(name.clone()),
-            labels: Some(labels),
-            data: Some(BASE64_STANDARD.encode(content)),
-            ..SecretSpec::default()
-        };
-        match self.docker.create_secret(spec).await {
-            Ok(_)
-            | Err(Error::DockerResponseServerError {
-                status_code: 409, ..
-            }) => Ok(()),
-            Err(error) => Err(error).context(format!("cannot create the Docker secret {name}")),
-        }
+        let spec = json!({"Name": name, "Labels": labels, "Data": BASE64_STANDARD.encode(content)});
+        let created = self.docker.create_secret(&spec).await;
+        created.with_context(|| format!("cannot create the Docker secret {name}"))
     }
 }
 
@@ -232,68 +216,47 @@ fn base_name(name: &str) -> &str {
     base.unwrap_or(name)
 }
 
-fn references(task: Option<&TaskSpec>) -> impl Iterator<Item = &Reference> {
-    let all = task.and_then(|it| it.container_spec.as_ref()?.secrets.as_ref());
-    all.into_iter().flatten()
-}
-
 /// The name that the stack file gives the agent's secret.
 fn secret_name(agent: &ServiceSpec) -> Option<String> {
-    let task = agent.task_template.as_ref()?;
-    let mut variables = task.container_spec.as_ref()?.env.iter().flatten();
+    let container = &agent.task_template.container_spec;
+    let mut variables = container.env.iter();
     let path = variables.find_map(|it| it.strip_prefix("POLYFS_SECRET_FILE="))?;
-    let reference = references(Some(task)).find(|it| {
-        let file = it.file.as_ref().and_then(|it| it.name.as_deref());
-        file.is_some_and(|it| it == path || path.strip_prefix("/run/secrets/") == Some(it))
+    let reference = container.secrets.iter().find(|it| {
+        let file = it.file.name.as_str();
+        file == path || path.strip_prefix("/run/secrets/") == Some(file)
     })?;
-    Some(base_name(reference.secret_name.as_ref()?).into())
+    Some(base_name(&reference.secret_name).into())
 }
 
 /// Whether an update would repeat a command such as a mirror's `--restore`.
 fn runs_once(spec: &ServiceSpec) -> bool {
-    let (mode, task) = (spec.mode.clone().unwrap_or_default(), &spec.task_template);
-    let restart = task
-        .as_ref()
-        .and_then(|it| it.restart_policy.as_ref()?.condition);
+    let (mode, restart) = (&spec.mode, &spec.task_template.restart_policy);
     mode.replicated_job.is_some()
         || mode.global_job.is_some()
-        || (restart == Some(TaskSpecRestartPolicyConditionEnum::NONE)
-            && mode.replicated.and_then(|it| it.replicas) != Some(0))
-}
-
-fn is_running(task: &Task) -> bool {
-    task.status.as_ref().and_then(|it| it.state) == Some(TaskState::RUNNING)
+        || (restart.condition == "none" && mode.replicated.replicas != Some(0))
 }
 
 fn is_live(task: &Task) -> bool {
-    is_running(task)
-        || matches!(
-            task.desired_state,
-            Some(TaskState::READY | TaskState::RUNNING)
-        )
+    task.is_running() || matches!(task.desired_state.as_str(), "ready" | "running")
 }
 
 /// Why a task holds the step up. An agent's task is running only once it has installed its secret. A host that is down
 /// catches up when it returns.
 fn lag(secrets: &Secrets, task: &Task, nodes: &[Node], is_agent: bool) -> Option<String> {
     let node = nodes.iter().find(|it| it.id == task.node_id)?;
-    let host = node
-        .description
-        .as_ref()
-        .and_then(|it| it.hostname.as_deref());
-    let host = host.unwrap_or_default();
-    if !is_live(task) || node.status.as_ref()?.state == Some(NodeState::DOWN) {
+    let host = &node.description.hostname;
+    if !is_live(task) || node.status.state == "down" {
         None
-    } else if secrets.is_outdated(task.spec.as_ref()) {
+    } else if secrets.is_outdated(&task.spec) {
         Some(format!("has the previous secret on {host}"))
     } else {
-        (is_agent && !is_running(task)).then(|| format!("is not ready on {host}"))
+        (is_agent && !task.is_running()).then(|| format!("is not ready on {host}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, from_value, json};
+    use serde_json::from_value;
 
     use super::*;
 
@@ -340,10 +303,10 @@ mod tests {
 
     #[test]
     fn a_move_changes_only_the_source_of_the_cluster_secret() {
-        let spec = |name, id| from_value(json!({"TaskTemplate": template(name, id)})).unwrap();
+        let spec = |name, id| json!({"TaskTemplate": template(name, id), "FutureField": 7});
         let moved = secrets("fs:1: fs-add:2:").moved(spec("fs", "1"));
         assert_eq!(moved, spec("fs-add", "2"));
-        assert_eq!(secret_name(&moved).unwrap(), "fs");
+        assert_eq!(secret_name(&from_value(moved).unwrap()).unwrap(), "fs");
     }
 
     #[test]

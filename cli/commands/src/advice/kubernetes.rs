@@ -1,14 +1,19 @@
 //! The commands that fix a problem on Kubernetes.
 
-use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, quoted, rescue_files};
+use polyfs_schema::escape::quoted;
+
+use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, rescue_files};
+
+pub(super) fn logs(namespace: &str, component: &str) -> String {
+    let kubectl = format!("kubectl -n {}", quoted(namespace));
+    format!("{kubectl} logs --prefix --tail 50 -l app.kubernetes.io/component={component}")
+}
 
 /// `dir` is the host directory. A command for one node runs on that node, and so needs no API server.
 pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
     let (polyfs, dir) = (host_command(dir), quoted(dir));
     let kubectl = format!("kubectl -n {}", quoted(namespace));
-    let logs = |component| {
-        format!("{kubectl} logs --prefix --tail 50 -l app.kubernetes.io/component={component}")
-    };
+    let logs = |component| logs(namespace, component);
     let maintain = |verb| format!("{polyfs} kubernetes {verb}");
     let add_node = |lead: &str| {
         (

@@ -1,6 +1,7 @@
 //! The result of a check. A problem cannot be made without a fix.
 
 use polyfs_schema::escape::escaped;
+use polyfs_schema::escape::quoted;
 use polyfs_schema::host::Installation;
 use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
@@ -150,8 +151,7 @@ pub(super) fn list(nodes: &[NodeId]) -> String {
 
 /// `text` if it is safe to paste into a shell, else the placeholder.
 pub(super) fn shell_word<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:/@".contains(c);
-    match text.chars().all(is_plain) && text.starts_with(|c| c != '-') {
+    match quoted(text) == text && !text.starts_with('-') {
         true => text,
         false => placeholder,
     }

@@ -5,11 +5,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use polyfs_schema::escape::quoted;
 use polyfs_supervisor::host_disks::resolve;
 
 use super::finding::{Check, Finding};
 use super::problem::Problem;
-use crate::advice::{Remedy, quoted};
+use crate::advice::Remedy;
 use crate::fstab::{self, Entry};
 use crate::mount_guard::BareDirectory;
 use crate::mount_helper::FOREVER;

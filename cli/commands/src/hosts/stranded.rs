@@ -1,8 +1,9 @@
 //! The warning of files that were written to a host's own disk, below a volume's mount point.
 
+use polyfs_schema::escape::quoted;
 use polyfs_schema::host::HostReport;
 
-use crate::advice::{Fix, quoted};
+use crate::advice::Fix;
 
 pub(super) fn message(host: &HostReport, path: &str) -> String {
     format!(

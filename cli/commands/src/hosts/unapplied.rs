@@ -1,8 +1,9 @@
 //! The warning for a declared option that its volume does not have.
 
+use polyfs_schema::escape::quoted;
 use polyfs_schema::host::{HostReport, UnappliedCause, UnappliedOption};
 
-use crate::advice::{Fix, polyfs_command, quoted};
+use crate::advice::{Fix, polyfs_command};
 
 pub(crate) fn text(it: &UnappliedOption) -> String {
     let cause = match &it.cause {
