@@ -298,6 +298,13 @@ pub(crate) fn failed(path: &Path, error: io::Error) -> MountError {
     if error.kind() == io::ErrorKind::NotFound && !is_root() {
         return MountError::NoHelper(path.to_path_buf());
     }
+    // fuser passes on only the helper's text.
+    if error
+        .to_string()
+        .contains("mount failed: Permission denied")
+    {
+        return MountError::HelperConfined(path.to_path_buf());
+    }
     MountError::failed(path, error)
 }
 
@@ -348,5 +355,35 @@ mod tests {
         assert!(is_about_others(&refused));
         let other = io::Error::new(io::ErrorKind::PermissionDenied, "no");
         assert!(!is_about_others(&other));
+    }
+
+    #[test]
+    fn a_refusal_of_the_helper_is_one_line_and_names_apparmor() {
+        let text = |said| failed(Path::new("/srv"), io::Error::other(said)).to_string();
+        assert!(text("fusermount3: mount failed: Permission denied\n").contains("AppArmor"));
+        assert!(text("fusermount3: other\n").ends_with("/srv: fusermount3: other"));
+    }
+
+    #[test]
+    fn advice_quotes_the_mount_point() {
+        let (path, text) = (std::path::PathBuf::from("/a b/$(id)"), String::new);
+        for error in [
+            MountError::Missing(path.clone()),
+            MountError::InUse(path.clone()),
+            MountError::Hangs {
+                path: path.clone(),
+                advice: "umount",
+            },
+            MountError::Busy {
+                path: path.clone(),
+                users: text(),
+            },
+            MountError::MountedElsewhere {
+                path,
+                places: text(),
+            },
+        ] {
+            assert!(error.to_string().ends_with(" '/a b/$(id)'"), "{error}");
+        }
     }
 }

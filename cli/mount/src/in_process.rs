@@ -176,7 +176,7 @@ async fn serve(
         mounted.stay_attached();
         tracing::warn!(
             "the node failed; {0} stays attached and returns errors, so that programs cannot write to the local disk instead. Start polyfs again, or run: polyfs umount {0}",
-            mounted.path().display()
+            polyfs_schema::escape::quoted(mounted.path().display())
         );
     }
     if let Some(shutdown) = &mut shutdown {

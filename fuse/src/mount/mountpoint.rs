@@ -27,7 +27,7 @@ const DETACHED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Error)]
 pub enum MountError {
     /// Nothing there.
-    #[error("{0} does not exist; create it first: mkdir -p {0}")]
+    #[error("{0} does not exist; create it first: mkdir -p {word}", word = word(.0))]
     Missing(PathBuf),
     /// Not a directory.
     #[error("{0} is not a directory; mount at an empty directory")]
@@ -38,15 +38,16 @@ pub enum MountError {
     )]
     NotEmpty(PathBuf),
     /// Something is mounted there and lives.
-    #[error("{0} has a filesystem mounted already; unmount it first: polyfs umount {0}")]
+    #[error("{0} has a filesystem mounted already; unmount it first: polyfs umount {word}", word = word(.0))]
     InUse(PathBuf),
     /// No FUSE here.
     #[error("cannot open /dev/fuse ({0}); {advice}", advice = advice_on_device(.0))]
     NoFuse(io::Error),
     /// What is mounted there does not answer.
     #[error(
-        "the mount at {path} did not respond within {} s; resume or stop its process, or detach it: {advice} {path}",
-        PATIENCE.as_secs()
+        "the mount at {path} did not respond within {} s; resume or stop its process, or detach it: {advice} {word}",
+        PATIENCE.as_secs(),
+        word = word(.path)
     )]
     Hangs {
         /// Where.
@@ -64,7 +65,8 @@ pub enum MountError {
     NotMounted(PathBuf),
     /// Somebody uses it.
     #[error(
-        "{path} is in use by {users}; stop them, or unmount lazily: polyfs umount --lazy {path}"
+        "{path} is in use by {users}; stop them, or unmount lazily: polyfs umount --lazy {word}",
+        word = word(.path)
     )]
     Busy {
         /// Where.
@@ -82,7 +84,8 @@ pub enum MountError {
     },
     /// It would go on elsewhere.
     #[error(
-        "{path} is in use: the same filesystem is mounted at {places}; unmount that or stop its process, or unmount lazily: polyfs umount --lazy {path}"
+        "{path} is in use: the same filesystem is mounted at {places}; unmount that or stop its process, or unmount lazily: polyfs umount --lazy {word}",
+        word = word(.path)
     )]
     MountedElsewhere {
         /// Where it was to be unmounted.
@@ -103,14 +106,23 @@ pub enum MountError {
         "cannot mount {0} as this user without fusermount3; install the package fuse3, or run polyfs as root"
     )]
     NoHelper(PathBuf),
+    /// The kernel refused fusermount3 with EACCES, after that had checked the user's own rights.
+    #[error(
+        "cannot mount {0}: fusermount3 was denied permission, probably by AppArmor. On Ubuntu, mount below your home directory, /mnt, /media or /tmp, or run polyfs as root"
+    )]
+    HelperConfined(PathBuf),
     /// The host says no.
-    #[error("cannot mount or unmount {path}: {source}")]
+    #[error("cannot mount or unmount {path}: {}", .source.to_string().trim_end())]
     Failed {
         /// Where.
         path: PathBuf,
         /// What it says.
         source: io::Error,
     },
+}
+
+fn word(path: &Path) -> String {
+    polyfs_schema::escape::quoted(path.display())
 }
 
 fn advice_on_device(error: &io::Error) -> &'static str {

@@ -108,13 +108,28 @@ pub(super) fn fuse() -> Finding {
             ),
         )
     } else if std::env::split_paths(&path).any(|dir| dir.join("fusermount3").is_file()) {
-        Check::Fuse.ok("/dev/fuse is usable through fusermount3")
+        Check::Fuse.ok(&through_helper(Path::new("/")))
     } else {
         fail(
             "fusermount3 is missing",
             ("Install it, or mount as root.", "apt install fuse3"),
         )
     }
+}
+
+/// Describes mounts without root, with the restrictions of the system at `root`. Ubuntu has both by default.
+pub(super) fn through_helper(root: &Path) -> String {
+    let read = |path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut text = "/dev/fuse is usable through fusermount3".to_owned();
+    if read("sys/module/apparmor/parameters/enabled").trim() == "Y"
+        && root.join("etc/apparmor.d/fusermount3").exists()
+    {
+        text += "; AppArmor permits only some mount points, such as those below your home directory, /mnt and /media";
+    }
+    if !matches!(read("proc/sys/kernel/yama/ptrace_scope").trim(), "" | "0") {
+        text += "; Yama hides the callers from such a mount, so the kernel caches no listings, and a handled signal ends no stuck read";
+    }
+    text
 }
 
 /// Checks a data directory, or the place where it would be created.

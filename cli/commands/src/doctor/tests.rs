@@ -326,3 +326,24 @@ fn kernel_releases_are_compared_as_numbers() {
         );
     }
 }
+
+#[test]
+fn the_restrictions_of_mounts_without_root_are_named() {
+    let root = tempfile::tempdir().unwrap();
+    for (path, content, expected) in [
+        ("proc/sys/kernel/yama/ptrace_scope", "0\n", [false, false]),
+        (
+            "sys/module/apparmor/parameters/enabled",
+            "Y\n",
+            [false, false],
+        ),
+        ("etc/apparmor.d/fusermount3", "", [true, false]),
+        ("proc/sys/kernel/yama/ptrace_scope", "1\n", [true, true]),
+    ] {
+        let file = root.path().join(path);
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, content).unwrap();
+        let text = host::through_helper(root.path());
+        assert_eq!(["AppArmor", "Yama"].map(|it| text.contains(it)), expected);
+    }
+}
