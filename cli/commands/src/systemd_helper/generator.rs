@@ -1,6 +1,6 @@
 //! A systemd.generator(7), which adds a drop-in to the mount unit of each PolyFS line in fstab.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context as _;
 
@@ -9,28 +9,95 @@ use crate::fstab::{self, Entry};
 use crate::mount_helper::WAIT_FOREVER_VARIABLE;
 
 pub(crate) const TIMEOUT_OPTION: &str = "x-systemd.mount-timeout";
+const HEADER: &str = "# Written by polyfs-fstab-generator.\n[Unit]\n";
 
 pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
     let path = std::env::var_os("SYSTEMD_FSTAB").unwrap_or_else(|| fstab::PATH.into());
     let (all, mut result) = (fstab::entries(&fstab::read(path)), Ok(()));
-    for entry in all.iter().filter(|it| it.is_polyfs()) {
-        let file = drop_in_path(directory, entry);
+    let entries = all.iter().filter(|it| it.is_polyfs());
+    for (path, text) in entries.flat_map(|it| files(it, &all)) {
+        let file = directory.join(path);
         let written = std::fs::create_dir_all(file.with_file_name(""))
-            .and_then(|()| std::fs::write(&file, drop_in(entry, &all)));
+            .and_then(|()| std::fs::write(&file, text));
         result = result.and(written.with_context(|| format!("cannot write {}", file.display())));
     }
     result
 }
 
-/// Whether the running systemd has the drop-in of this line.
+/// Whether the running systemd has the drop-ins of this line.
 pub(crate) fn is_applied(entry: &Entry, all: &[Entry]) -> bool {
-    fstab::read(drop_in_path(Path::new("/run/systemd/generator"), entry)) == drop_in(entry, all)
+    let mut files = files(entry, all).into_iter();
+    files.all(|(path, text)| fstab::read(Path::new("/run/systemd/generator").join(path)) == text)
 }
 
-/// An administrator's drop-ins sort later, and so take precedence.
-fn drop_in_path(directory: &Path, entry: &Entry) -> PathBuf {
+/// The paths and texts of a line's drop-ins. An administrator's sort later, and so take precedence.
+fn files(entry: &Entry, all: &[Entry]) -> Vec<(String, String)> {
+    if has_long_name(entry) {
+        return long_name_files(entry, all);
+    }
+    let unit = unit_name::of_mount(&entry.real_point());
+    vec![(format!("{unit}.d/00-polyfs.conf"), drop_in(entry, all))]
+}
+
+/// Whether the mount point does not fit into the names of the helpers' units.
+fn has_long_name(entry: &Entry) -> bool {
     let name = unit_name::escape(&entry.real_point());
-    directory.join(format!("{name}.mount.d/00-polyfs.conf"))
+    format!("polyfs-guard@{name}.service").len() > unit_name::BYTES_MAX
+}
+
+/// The directory for the drop-ins of such a mount unit may exceed NAME_MAX too. So the boot starts the helpers, whose
+/// own drop-ins name the mount.
+fn long_name_files(entry: &Entry, all: &[Entry]) -> Vec<(String, String)> {
+    let mount = unit_name::of_mount(&entry.real_point());
+    let (id, point) = (unit_name::hash(&mount), argument(&entry.real_point()));
+    let mut helpers = vec![(
+        "save",
+        format!(
+            "After={mount}\n[Service]\nExecStop=\nExecStop=polyfs systemd-helper save {point}\n"
+        ),
+    )];
+    if can_guard_early(entry, all) {
+        let commands =
+            format!("ExecStart=-mkdir -p {point}\nExecStart=-polyfs systemd-helper guard {point}");
+        helpers.push(("guard", format!("[Service]\nExecStart=\n{commands}\n")));
+    }
+    if entry.mounts_at_boot() {
+        let commands = format!(
+            "ExecCondition=systemctl --quiet is-failed {point}\nExecStart=systemctl start {point}"
+        );
+        let order = format!("After={mount}\nPartOf={mount}");
+        helpers.push((
+            "retry",
+            format!("{order}\n[Service]\nExecCondition=\nExecStart=\n{commands}\n"),
+        ));
+    }
+    let (mut files, mut wants) = (Vec::new(), HEADER.to_owned());
+    for (helper, text) in helpers {
+        let unit = format!("polyfs-{helper}@{id}.service");
+        wants += &format!("Wants={unit}\n");
+        files.push((
+            format!("{unit}.d/00-polyfs.conf"),
+            format!("{HEADER}{text}"),
+        ));
+    }
+    // This target does not wait for the units that it wants.
+    files.push((format!("sysinit.target.d/00-polyfs-{id}.conf"), wants));
+    files
+}
+
+/// `path` as one argument of a command in a unit, where `%` and `$` are expanded after the escapes.
+fn argument(path: &Path) -> String {
+    let escape = |&byte: &u8| match byte {
+        b'%' => "%%".into(),
+        b'$' => "$$".into(),
+        _ if byte == b'/' || byte.is_ascii_alphanumeric() => char::from(byte).into(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    path.as_os_str()
+        .as_encoded_bytes()
+        .iter()
+        .map(escape)
+        .collect()
 }
 
 fn is_awaited(entry: &Entry, all: &[Entry]) -> bool {
@@ -66,6 +133,7 @@ fn can_guard_early(entry: &Entry, all: &[Entry]) -> bool {
 pub(crate) fn waits_forever(entry: &Entry, all: &[Entry]) -> bool {
     entry.mounts_at_boot()
         && !is_awaited(entry, all)
+        && !has_long_name(entry)
         && entry.value("wait").is_none_or(|it| it == "forever")
         && entry.value(TIMEOUT_OPTION).is_none_or(is_unlimited)
 }
@@ -77,10 +145,7 @@ pub(crate) fn is_unlimited(timeout: &str) -> bool {
 fn drop_in(entry: &Entry, all: &[Entry]) -> String {
     let name = unit_name::escape(&entry.real_point());
     let wants = |unit| format!("Wants=polyfs-{unit}@{name}.service\n");
-    let mut text = format!(
-        "# Written by polyfs-fstab-generator.\n[Unit]\n{}",
-        wants("save")
-    );
+    let mut text = format!("{HEADER}{}", wants("save"));
     if can_guard_early(entry, all) {
         text += &wants("guard");
     }
@@ -126,6 +191,23 @@ mod tests {
             words.retain(|it| text.contains(it));
             assert_eq!(words.join(" "), expected, "{rest}");
             assert!(text.contains("@srv-web.service"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_mount_point_of_any_length_is_saved_guarded_and_waited_for() {
+        for count in 200..255 {
+            let all = fstab::entries(&format!("w /a%/{} polyfs nofail", "b".repeat(count)));
+            let (paths, texts): (Vec<_>, Vec<_>) = files(&all[0], &all).into_iter().unzip();
+            let text = texts.concat();
+            let units = text.lines().filter_map(|it| it.strip_prefix("Wants="));
+            let mut names = paths.iter().flat_map(|it| it.split('/')).chain(units);
+            assert!(names.all(|it| it.len() <= 255), "{count}");
+            assert!(text.contains("polyfs-save@") && text.contains("polyfs-guard@"));
+            assert_ne!(
+                text.contains("infinity"),
+                text.contains("systemctl start /a%%/bb")
+            );
         }
     }
 }
