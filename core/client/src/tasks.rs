@@ -60,6 +60,8 @@ pub(super) struct Task {
     pub(super) then: Continuation,
     /// Waiting for a directory's salt.
     pub(super) salt: Option<Ino>,
+    /// The change that waits until its region has shown that the session is alive.
+    pub(super) unsent: Option<Box<MetaOp>>,
     pub(super) sleeping: bool,
     /// When its last timer fires.
     pub(super) wake: Instant,
@@ -138,6 +140,7 @@ impl Tasks {
             op: Box::new(op),
             then,
             salt: None,
+            unsent: None,
             sleeping: false,
             wake: Instant(0),
             attr_query: None,

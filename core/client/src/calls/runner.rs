@@ -1,5 +1,6 @@
 //! Runs the state machines of operations: feeds them events and carries out their next steps.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -41,6 +42,12 @@ pub(super) fn start_call(parts: &mut Parts, id: CallId, op: impl Op + 'static) {
 
 /// Passes a region's response to its task.
 pub(super) fn on_response(parts: &mut Parts, id: TaskId, answer: Answer, route: Option<Route>) {
+    // Without a route the query was given up, and its failure is that of the change.
+    if let Some(change) = parts.tasks.get_mut(id).and_then(|task| task.unsent.take())
+        && route.is_some()
+    {
+        return submit(parts, id, RequestBody::MetaOp(*change));
+    }
     if let Some(route) = &route {
         install_found(parts, id, &answer, route);
     }
@@ -138,6 +145,9 @@ pub(crate) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, route: Option<
 
 fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
     match next {
+        Next::Request(RequestBody::MetaOp(op)) if may_meet_ended_session(parts, id, &op) => {
+            confirm_session(parts, id, op)
+        }
         Next::Request(body) => submit(parts, id, body),
         Next::RequestAt(place, body) => {
             if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, cookie, .. }) = body
@@ -249,6 +259,29 @@ pub(crate) fn step_waiting(parts: &mut Parts, id: TaskId, event: OpEvent) {
     {
         step(parts, id, event, None);
     }
+}
+
+/// Whether it is a call's change, and the session may have ended. Lock calls start over by themselves.
+fn may_meet_ended_session(parts: &Parts, id: TaskId, op: &MetaOp) -> bool {
+    let is_about_locks = matches!(
+        op,
+        MetaOp::SetLock { .. } | MetaOp::Unlock { .. } | MetaOp::ReturnLocks { .. }
+    );
+    !is_about_locks && parts.tasks.call(id).is_some() && !parts.session.is_valid(parts.env.now.mono)
+}
+
+/// Sends a query to the change's region first. The end of a session fails the changes in flight, since their outcome is
+/// unknown, but a query is repeated under the next session. The master may be unavailable, so it is not asked.
+fn confirm_session(parts: &mut Parts, id: TaskId, change: MetaOp) {
+    let place = change.first_place();
+    if let Some(task) = parts.tasks.get_mut(id) {
+        task.unsent = Some(Box::new(change));
+    }
+    // No inode has this number, so the query waits for no lease.
+    let ino = Ino::new(place, 0);
+    let query = RequestBody::MetaQuery(MetaQuery::ListXattr { ino });
+    let owner = parts.tasks.owner(id);
+    send::submit(&mut parts.request_context(), owner, query, Bytes::new());
 }
 
 /// Submits a task's request, unless the metadata cache can serve it.

@@ -1,5 +1,6 @@
 //! The check holds back only changes, and those continue after it.
 
+use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Levels;
 use polyfs_schema::place::Place;
@@ -75,4 +76,21 @@ fn a_change_that_was_never_sent_outlives_the_session() {
         }
         assert_eq!(bed.fenced(), []);
     }
+}
+
+#[test]
+fn a_change_is_not_sent_under_a_session_that_may_have_ended() {
+    let mut bed = Bed::new();
+    let (dir, shell) = (bed.mkdir("work"), bed.spawn(&[]));
+    bed.save(&shell, dir, "before", "saved");
+    // Without a running writer, the check has nothing to ask.
+    bed.exit(&shell);
+    let next = bed.spawn(&[]);
+    bed.leave(Absence::Expired);
+    (bed.cluster.network).hold(|it| matches!(it, Packet::ToMount(_, Input::MasterAnswer { .. })));
+    bed.come_back(Absence::Expired);
+    let change = bed.cluster.with_program(&next).start(create(dir, "after"));
+    bed.cluster.pass_millis(100);
+    bed.cluster.release_held();
+    bed.cluster.finish(change).unwrap();
 }
