@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn advice_quotes_the_mount_point() {
-        let (path, text) = (std::path::PathBuf::from("/a b/$(id)"), String::new);
+        let (path, text) = (PathBuf::from("/a b/$(id)"), String::new);
         for error in [
             MountError::Missing(path.clone()),
             MountError::InUse(path.clone()),
