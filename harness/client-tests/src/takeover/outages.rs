@@ -1,10 +1,9 @@
 //! The check holds back only changes, and those continue after it.
 
-use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Levels;
 use polyfs_schema::place::Place;
-use polyfs_schema::request::Space;
+use polyfs_schema::request::{RequestBody, Space};
 use polyfs_schema::vfs::{Call, OpenFlags};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
@@ -82,15 +81,18 @@ fn a_change_that_was_never_sent_outlives_the_session() {
 fn a_change_is_not_sent_under_a_session_that_may_have_ended() {
     let mut bed = Bed::new();
     let (dir, shell) = (bed.mkdir("work"), bed.spawn(&[]));
-    bed.save(&shell, dir, "before", "saved");
-    // Without a running writer, the check has nothing to ask.
-    bed.exit(&shell);
-    let next = bed.spawn(&[]);
+    // The mount learns the directory's salt. Without a writer, the check has nothing to ask.
+    let missing = bed.call(&shell, unlink(dir, "missing"));
+    assert_eq!(missing, Err(FsError::NotFound));
     bed.leave(Absence::Expired);
-    (bed.cluster.network).hold(|it| matches!(it, Packet::ToMount(_, Input::MasterAnswer { .. })));
+    bed.cluster.network.hold(|_| true);
     bed.come_back(Absence::Expired);
-    let change = bed.cluster.with_program(&next).start(create(dir, "after"));
+    bed.cluster.trace.clear();
+    let change = bed.cluster.with_program(&shell).start(create(dir, "after"));
     bed.cluster.pass_millis(100);
+    let sent = Vec::from_iter(bed.cluster.trace.requests());
+    let is_query = |it: &&RequestBody| matches!(it, RequestBody::MetaQuery(_));
+    assert!(!sent.is_empty() && sent.iter().all(is_query), "{sent:?}");
     bed.cluster.release_held();
     bed.cluster.finish(change).unwrap();
 }
