@@ -13,6 +13,7 @@ import mmap
 import multiprocessing
 import os
 import random
+import re
 import struct
 import sys
 import tempfile
@@ -263,7 +264,9 @@ TESTS: list[Test] = [
     failed_aio_write,
 ]
 NEED_VISIBLE_CALLERS: list[Test] = [append_by_write_flag]
-KERNEL_LIMITS: list[Test] = [write_without_append, size_follows_other_mount, write_zeros_to_dirty_page]
+if [int(part) for part in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 9]:
+    NEED_VISIBLE_CALLERS.append(write_without_append)
+KERNEL_LIMITS: list[Test] = [size_follows_other_mount, write_zeros_to_dirty_page]
 
 
 def main() -> None:
