@@ -23,6 +23,8 @@ mod disk_key;
 mod disks;
 mod docker;
 mod doctor;
+#[cfg(test)]
+mod documented_tests;
 mod drain;
 mod erasure;
 mod fsck;

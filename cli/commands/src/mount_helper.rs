@@ -193,11 +193,11 @@ pub(crate) fn run() -> ExitCode {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// The flags that the helper's arguments add.
-    fn flags(arguments: &str) -> anyhow::Result<String> {
+    pub(crate) fn flags(arguments: &str) -> anyhow::Result<String> {
         let typed = [NAME, "a,b:1", "/m"]
             .into_iter()
             .chain(arguments.split(' '));

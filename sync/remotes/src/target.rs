@@ -42,10 +42,16 @@ impl Settings {
     /// Reads the variables that the fields name. An empty one counts as unset.
     #[must_use]
     pub fn from_env() -> Self {
+        Self::from_variables(|name| env::var(name).ok())
+    }
+
+    /// As [`Self::from_env`], with the variables that `get` looks up.
+    #[must_use]
+    pub fn from_variables(get: impl Fn(&str) -> Option<String>) -> Self {
         let first = |names: &[&str]| {
             names
                 .iter()
-                .find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
+                .find_map(|name| get(name).filter(|value| !value.is_empty()))
         };
         Self {
             ssh_command: first(&["POLYFS_SSH_COMMAND"]),
