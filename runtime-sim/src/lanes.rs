@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use futures::future::select;
 use parking_lot::Mutex;
+use polyfs_memory_disk::{DiskOperation, Usage};
 use polyfs_net::runtime::Lane;
 
-use crate::disk::{DiskOperation, Drive, Usage};
+use crate::drive::Drive;
 use crate::executor::Sleep;
 use crate::{chance, context, true_time};
 

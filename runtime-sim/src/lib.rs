@@ -21,7 +21,7 @@ compile_error!(
 mod chance;
 mod clock;
 mod context;
-mod disk;
+mod drive;
 mod executor;
 mod lanes;
 mod net;
@@ -30,11 +30,15 @@ mod trace;
 mod world;
 
 pub use clock::MachineClock;
-pub use disk::{DiskOperation, DiskStats, Drive, Fails, Image, Moment, SimDir, SimDisk, Survivors};
+pub use drive::Drive;
 pub use executor::{
     Elapsed, JoinError, JoinHandle, SimAsync, SimInstant, SimRng, Sleep, Timeout, watch,
 };
 pub use net::{LinkSettings, SimListener, SimNet, SimReceiver, SimSender};
+pub use polyfs_memory_disk::{
+    DiskOperation, DiskStats, Fails, Image, MemoryDir as SimDir, MemoryDisk as SimDisk, Moment,
+    Survivors,
+};
 pub use runtime::SimRuntime;
 pub use trace::Trace;
 pub use world::{Machine, Network, World, true_time};

@@ -7,9 +7,9 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::time::Now;
 use tokio::sync::oneshot;
 
+use crate::SimDir;
 use crate::chance;
 use crate::clock::MachineClock;
-use crate::disk::SimDir;
 use crate::executor::{SimAsync, Sleep};
 use crate::lanes::{Job, Lanes};
 use crate::net::SimNet;

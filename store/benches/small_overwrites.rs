@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use polyfs_memory_disk::Rng;
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
-use polyfs_store::memory::Rng;
 use polyfs_store::state::{RegionKv, StateConfig, StateDb};
 use procfs::FromRead as _;
 use procfs::process::Schedstat;

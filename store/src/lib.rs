@@ -4,12 +4,13 @@
 //! or clock.
 #![warn(missing_docs)]
 
-pub mod aligned;
-pub mod disk;
 pub mod encryption;
 pub mod extent_ref;
 pub mod extents;
-pub mod memory;
 pub mod overlay;
 pub mod state;
 pub mod wal;
+
+pub use polyfs_disk::{self as disk, aligned};
+#[cfg(test)]
+use polyfs_memory_disk as memory;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use polyfs_fuzz::{fold, play, samples, values};
+use polyfs_memory_disk::Rng;
 use polyfs_model::script::Script;
 use polyfs_net::frame;
 use polyfs_net::replica::{Membership, Vote, log_id};
@@ -25,7 +26,6 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{HealthReason, List, RefusalReason};
 use polyfs_schema::status::Vitals;
 use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
-use polyfs_store::memory::Rng;
 
 /// The number of calls in one seed input.
 const CALLS: usize = 48;

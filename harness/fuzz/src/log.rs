@@ -5,8 +5,8 @@
 //! (docs/reference/format.md) follow, without the zeros between them.
 
 use crc_fast::crc32_iscsi;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_store::aligned::BLOCK_BYTES;
-use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal::{LogConfig, Recovered, Verdict, recover};
 
 const SEGMENT_BYTES: usize = 24 << 10;

@@ -1,8 +1,8 @@
 //! Generates sample values of every variant by decoding random bytes until they succeed, and corrupts such samples.
 
 use polyfs_decoders::Decoder;
+use polyfs_memory_disk::Rng;
 use polyfs_schema::codec::DecodeError;
-use polyfs_store::memory::Rng;
 
 /// The number of samples of a type, or one of each variant if that is more.
 const SAMPLES: usize = 40;

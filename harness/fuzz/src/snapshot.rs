@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_net::wire::SnapshotPiece;
 use polyfs_raft::snapshot::take_in;
 use polyfs_schema::codec;
 use polyfs_schema::ids::Lineage;
 use polyfs_store::extents::DataConfig;
-use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::{LineageState, RegionKv as _, ReserveConfig, StateConfig, StateDb};
 
 /// Small, and without a reserve.

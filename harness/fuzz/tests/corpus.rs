@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use polyfs_fuzz::{TARGETS, Target, samples, values};
-use polyfs_store::memory::Rng;
+use polyfs_memory_disk::Rng;
 
 /// The number of corrupted values of each type.
 const DAMAGED: usize = 10_000;

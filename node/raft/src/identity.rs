@@ -191,8 +191,8 @@ pub fn disown(dir: &impl Dir) -> Result<(), DiskError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use polyfs_memory_disk::MemoryDir;
     use polyfs_store::encryption::{Key, StoreCipher};
-    use polyfs_store::memory::MemoryDir;
 
     /// P1: each start has a higher boot number, so after enough starts a restored store would pass for the current one.
     #[test]

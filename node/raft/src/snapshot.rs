@@ -384,7 +384,7 @@ impl<R: Runtime> SnapshotReceiver<R> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_store::memory::MemoryDir;
+    use polyfs_memory_disk::MemoryDir;
     use polyfs_store::state::{StateConfig, StateDb};
 
     use super::*;

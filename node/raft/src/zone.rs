@@ -46,7 +46,7 @@ fn update(dir: &impl Dir, given: Option<&str>) -> Result<String, ZoneError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_store::memory::MemoryDir;
+    use polyfs_memory_disk::MemoryDir;
 
     #[test]
     fn the_last_zone_given_survives_a_power_cut() {

@@ -479,8 +479,8 @@ fn remove(dir: &impl Dir) -> Result<(), JoinError> {
 
 #[cfg(test)]
 mod tests {
+    use polyfs_memory_disk::MemoryDir;
     use polyfs_schema::ids::ClusterId;
-    use polyfs_store::memory::MemoryDir;
 
     use super::*;
 

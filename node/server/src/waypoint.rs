@@ -301,7 +301,7 @@ impl<R: Runtime> Service<R> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_store::memory::MemoryDir;
+    use polyfs_memory_disk::MemoryDir;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::clock::MachineClock;
-use crate::disk::Drive;
+use crate::drive::Drive;
 use crate::lanes::Lanes;
 use crate::net::{Attachment, Fabric, MachineId, SimNet};
 use crate::runtime::SimRuntime;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use polyfs_access::{Access, snapshot};
+use polyfs_memory_disk::Rng;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::vfs::{Call, Reply};
-use polyfs_store::memory::Rng;
 use polyfs_store::wal::LogConfig;
 
 use crate::nodes::rollback::wait;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
+use polyfs_memory_disk::{MemoryDir, Rng};
 use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire::Reply;
 use polyfs_raft::health::NodeFailure;
@@ -20,7 +21,6 @@ use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, Space};
 use polyfs_server::node::{Node, NodeError, ReplicaStatus};
-use polyfs_store::memory::{MemoryDir, Rng};
 use polyfs_store::wal::LogConfig;
 
 use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join;
+use polyfs_memory_disk::Rng;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{
     AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Outcome, Reply,
 };
-use polyfs_store::memory::Rng;
 
 use crate::nodes::support::cluster::{Cluster, leave_free};
 use crate::nodes::support::mount::Mount;

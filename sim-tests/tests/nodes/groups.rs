@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_master::controller::Directive;
+use polyfs_memory_disk::Rng;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::types::GroupCommand;
 use polyfs_region::query::{self, DataFound};
@@ -19,7 +20,6 @@ use polyfs_schema::request::{
     Answer, ChunkName, DataOp, DataQuery, DataReply, MetaOp, MetaQuery, MetaReply, Refusal,
     RequestBody, Space,
 };
-use polyfs_store::memory::Rng;
 
 use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};
 use crate::nodes::support::masterless::*;

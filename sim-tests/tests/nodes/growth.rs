@@ -8,9 +8,9 @@ use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
 use polyfs_master::status::NodeState;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_store::disk::Dir;
-use polyfs_store::memory::MemoryDir;
 
 use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::{disk, each, once, time};

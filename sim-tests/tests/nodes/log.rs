@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
+use polyfs_memory_disk::MemoryDir;
 use polyfs_net::replica::{Vote, log_id};
 use polyfs_raft::log::GroupLog;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::types::{Entry, GroupCommand};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::GroupId;
-use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal::{self, LogConfig, Pressure};
 

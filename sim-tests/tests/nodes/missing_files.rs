@@ -1,7 +1,7 @@
 //! A node refuses to start from a data directory with missing or destroyed files (P1).
 
+use polyfs_memory_disk::Rng;
 use polyfs_store::disk::Dir as _;
-use polyfs_store::memory::Rng;
 
 use crate::nodes::disk_faults::{alone, check, open, stopped};
 use crate::nodes::support::once;

@@ -7,13 +7,13 @@ use polyfs_master::controller::Directive;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::split::Measure;
 use polyfs_store::disk::Dir as _;
-use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal;
 

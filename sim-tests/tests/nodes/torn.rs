@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_store::memory::MemoryDir;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_store::wal;
 
 use crate::nodes::support::cluster::{Cluster, name, store_config};

@@ -123,7 +123,7 @@ pub fn unlock(dir: &impl Dir, keys: &[Key]) -> Result<StoreCipher, KeyError> {
 /// # Panics
 /// If there are no keys.
 pub fn store(dir: &impl Dir, cipher: &StoreCipher, keys: &[Key]) -> Result<bool, DiskError> {
-    let wrap = |key: &Key| key.wrap(&cipher.0.key);
+    let wrap = |key: &Key| key.wrap(cipher.key());
     let wrapped = wrap(keys.first().expect("a store is encrypted with a key"));
     let mut bytes = [&[VERSION], &wrapped[..]].concat();
     bytes.extend(crc32_iscsi(&bytes).to_le_bytes());

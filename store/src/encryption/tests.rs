@@ -5,9 +5,11 @@ use proptest::prelude::*;
 
 use super::key_slots::{self, KeyError, Slot};
 use super::*;
+use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir as _, Disk as _, OpenMode};
 use crate::memory::{MemoryDir, MemoryDisk};
 
+const BLOCK: u64 = BLOCK_BYTES as u64;
 const CREATE: OpenMode = OpenMode {
     create: true,
     direct: false,
@@ -116,7 +118,7 @@ fn the_stored_bytes_never_change() {
 
 fn opens(dir: &MemoryDir, keys: &[Key]) -> Result<(), KeyError> {
     let found = key_slots::unlock(dir, keys)?;
-    assert_eq!(found.0.key.fingerprint(), cipher().0.key.fingerprint());
+    assert_eq!(found.key().fingerprint(), cipher().key().fingerprint());
     Ok(())
 }
 

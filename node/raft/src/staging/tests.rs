@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyfs_memory_disk::{MemoryDir, Rng};
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_schema::catch_up::{ChunkPatch, StatePatch};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Places;
-use polyfs_store::memory::{MemoryDir, Rng};
 use polyfs_store::state::{RegionKv as _, StateConfig, StateDb};
 
 use super::*;

@@ -13,6 +13,7 @@ use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::state::MasterState;
 use polyfs_master::status::ClusterStatus;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_net::runtime::{Net as _, Runtime as _};
 use polyfs_raft::memory::MemoryBudget;
 use polyfs_raft::store::{Store, StoreConfig};
@@ -26,7 +27,6 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::node::Peers;
 use polyfs_server::bootstrap::{self, Bootstrap};
 use polyfs_server::node::{Machines, Node, NodeError, ReplicaStatus};
-use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal::LogConfig;
 
 use super::mount::Mount;

@@ -1,8 +1,8 @@
 //! The files of an in-memory disk as its node reads them, for tests that search or edit their bytes.
 
+use polyfs_memory_disk::MemoryDir;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::encryption::FileCipher;
-use polyfs_store::memory::MemoryDir;
 
 use super::WORLD;
 

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
+use polyfs_memory_disk::MemoryDir;
 use polyfs_runtime_sim::{SimDir, World};
-use polyfs_store::memory::MemoryDir;
 
 pub(crate) use fabric::Fabric;
 pub(crate) use polyfs_seeds::{sample, wanted as seeds};
@@ -88,5 +88,5 @@ pub(crate) fn restarted(disk: &MemoryDir, seed: u64) -> MemoryDir {
 
 /// A disk as the data directory of a node or an offline tool.
 pub(crate) fn data_dir(disk: &MemoryDir) -> Arc<SimDir> {
-    Arc::new(disk.clone().into())
+    Arc::new(disk.clone())
 }

@@ -15,10 +15,10 @@ pub enum DiskOperation {
 
 /// The operations of one piece of blocking work.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage([u32; 3]);
+pub struct Usage([u32; 3]);
 
 impl Usage {
-    pub(crate) fn count(&mut self, operation: DiskOperation) {
+    pub fn count(&mut self, operation: DiskOperation) {
         let count = &mut self.0[operation as usize];
         *count = match operation {
             DiskOperation::Sync => count.saturating_add(1),
@@ -26,25 +26,25 @@ impl Usage {
         };
     }
 
-    pub(crate) fn ignore(&mut self, operation: DiskOperation) {
+    pub fn ignore(&mut self, operation: DiskOperation) {
         self.0[operation as usize] = 0;
     }
 }
 
 /// The latency of each kind of operation.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Latencies([Duration; 3]);
+pub struct Latencies([Duration; 3]);
 
 impl Latencies {
-    pub(super) fn set(&mut self, operation: DiskOperation, latency: Duration) {
+    pub fn set(&mut self, operation: DiskOperation, latency: Duration) {
         self.0[operation as usize] = latency;
     }
 
-    pub(super) fn is_slow(&self, operation: DiskOperation) -> bool {
+    pub fn is_slow(&self, operation: DiskOperation) -> bool {
         !self.0[operation as usize].is_zero()
     }
 
-    pub(super) fn total(&self, usage: Usage) -> Duration {
+    pub fn total(&self, usage: Usage) -> Duration {
         (self.0.iter().zip(usage.0))
             .map(|(latency, count)| latency.saturating_mul(count))
             .fold(Duration::ZERO, Duration::saturating_add)

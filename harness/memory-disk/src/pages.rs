@@ -1,12 +1,11 @@
-//! The sparse content of a simulated file, and the changes to it. [`MemoryDir`](super::MemoryDir) and the simulator's
-//! drives both store their files this way, and decide which unsynced changes survive a power cut.
+//! The sparse content of a file, and the changes to it.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A page in bytes.
-pub const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 const PAGE_U64: u64 = PAGE as u64;
 
 /// An allocated page; `None` stands for zeros.
@@ -14,7 +13,7 @@ type Page = Option<Arc<[u8; PAGE]>>;
 
 /// A file's length and its pages. Clones share pages until they are written.
 #[derive(Clone, Debug, Default)]
-pub struct Pages {
+pub(crate) struct Pages {
     len: u64,
     pages: BTreeMap<u64, Page>,
 }
@@ -31,18 +30,17 @@ fn place(value: u64) -> usize {
 
 impl Pages {
     /// The length in bytes.
-    #[expect(clippy::len_without_is_empty, reason = "it is a file's length")]
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// The number of allocated pages.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.pages.len() as u64
     }
 
     /// The number of pages in a range that are not allocated.
-    pub fn missing(&self, offset: u64, bytes: u64) -> u64 {
+    pub(crate) fn missing(&self, offset: u64, bytes: u64) -> u64 {
         touched(offset, bytes).map_or(0, |range| {
             let wanted = range.end() - range.start() + 1;
             wanted - self.pages.range(range).count() as u64
@@ -50,20 +48,15 @@ impl Pages {
     }
 
     /// The pages that hold bytes other than zero, and their numbers.
-    pub fn contents(&self) -> impl Iterator<Item = (u64, &[u8; PAGE])> {
+    pub(crate) fn contents(&self) -> impl Iterator<Item = (u64, &[u8; PAGE])> {
         let pages = self.pages.iter();
         pages.filter_map(|(number, page)| Some((*number, page.as_deref()?)))
     }
 
     /// Whether `page`, of a clone, has been this page all along.
-    pub fn shares(&self, number: u64, page: &[u8; PAGE]) -> bool {
+    pub(crate) fn shares(&self, number: u64, page: &[u8; PAGE]) -> bool {
         let own = self.pages.get(&number).and_then(Option::as_deref);
         own.is_some_and(|own| std::ptr::eq(own, page))
-    }
-
-    /// The numbers of the pages that hold bytes other than zero.
-    pub fn written(&self) -> Vec<u64> {
-        self.contents().map(|(number, _)| number).collect()
     }
 
     /// Calls `each` with the page number, the range inside the page and the range of the bytes, page by page.
@@ -83,7 +76,7 @@ impl Pages {
     }
 
     /// Fills the buffer; the caller has checked the length.
-    pub fn read(&self, offset: u64, buffer: &mut [u8]) {
+    pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) {
         Self::walk(offset, buffer.len(), |number, inside, outside| {
             match self.pages.get(&number) {
                 Some(Some(page)) => buffer[outside].copy_from_slice(&page[inside]),
@@ -93,7 +86,7 @@ impl Pages {
     }
 
     /// Writes, extending the file if needed.
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) {
         Self::walk(offset, bytes.len(), |number, inside, outside| {
             let page = self.pages.entry(number).or_default();
             let bytes = &bytes[outside];
@@ -115,7 +108,7 @@ impl Pages {
     }
 
     /// Truncates the file, or extends it with zeros.
-    pub fn set_len(&mut self, len: u64) {
+    pub(crate) fn set_len(&mut self, len: u64) {
         if len < self.len {
             self.pages.split_off(&len.div_ceil(PAGE_U64));
             if let Some(Some(page)) = self.pages.get_mut(&(len / PAGE_U64)) {
@@ -126,7 +119,7 @@ impl Pages {
     }
 
     /// Allocates a range, extending the file if needed.
-    pub fn allocate(&mut self, offset: u64, bytes: u64) {
+    pub(crate) fn allocate(&mut self, offset: u64, bytes: u64) {
         for number in touched(offset, bytes).into_iter().flatten() {
             self.pages.entry(number).or_default();
         }
@@ -136,7 +129,7 @@ impl Pages {
     }
 
     /// Frees the whole pages in a range, and zeroes the rest of it.
-    pub fn punch(&mut self, offset: u64, bytes: u64) {
+    pub(crate) fn punch(&mut self, offset: u64, bytes: u64) {
         let end = offset.saturating_add(bytes);
         for number in touched(offset, bytes).into_iter().flatten() {
             let (first, last) = (number * PAGE_U64, (number + 1) * PAGE_U64);
@@ -150,7 +143,7 @@ impl Pages {
     }
 
     /// Takes over from `other` the pages of a range, shared, and the length.
-    pub fn adopt(&mut self, other: &Self, offset: u64, bytes: u64) {
+    pub(crate) fn adopt(&mut self, other: &Self, offset: u64, bytes: u64) {
         for number in touched(offset, bytes).into_iter().flatten() {
             match other.pages.get(&number) {
                 Some(page) => self.pages.insert(number, page.clone()),
@@ -161,7 +154,7 @@ impl Pages {
     }
 
     /// Flips one bit of a byte, if the page it is in has been written.
-    pub fn flip(&mut self, offset: u64, bit: u32) {
+    pub(crate) fn flip(&mut self, offset: u64, bit: u32) {
         if let Some(Some(page)) = self.pages.get_mut(&(offset / PAGE_U64)) {
             Arc::make_mut(page)[place(offset % PAGE_U64)] ^= 1 << (bit % 8);
         }
@@ -170,7 +163,7 @@ impl Pages {
 
 /// A change to a file's bytes.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub(crate) enum Change {
     /// Bytes written at an offset.
     Write(u64, Vec<u8>),
     /// The length before and after.
@@ -183,7 +176,7 @@ pub enum Change {
 
 impl Change {
     /// Applies it to a file.
-    pub fn apply(&self, pages: &mut Pages) {
+    pub(crate) fn apply(&self, pages: &mut Pages) {
         match self {
             Self::Write(offset, bytes) => pages.write(*offset, bytes),
             Self::Length(_, to) => pages.set_len(*to),
@@ -193,7 +186,7 @@ impl Change {
     }
 
     /// The range of bytes it may have changed: offset and length.
-    pub fn range(&self) -> (u64, u64) {
+    pub(crate) fn range(&self) -> (u64, u64) {
         match self {
             Self::Write(offset, bytes) => (*offset, bytes.len() as u64),
             Self::Length(from, to) => (*from.min(to), from.abs_diff(*to)),
@@ -206,24 +199,18 @@ impl Change {
 mod tests {
     use super::*;
 
-    /// A small generator with a fixed seed.
-    fn random(state: &mut u64, limit: u64) -> u64 {
-        *state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (*state >> 33) % limit
-    }
+    use crate::Rng;
 
     #[test]
     fn pages_are_a_plain_array_of_bytes() {
         for seed in 0..100 {
-            let mut state = seed;
+            let mut rng = Rng::new(seed);
             let (mut pages, mut plain) = (Pages::default(), Vec::<u8>::new());
             for step in 0..60_u8 {
-                let offset = random(&mut state, 30_000);
-                let bytes = random(&mut state, 12_000);
+                let offset = rng.below(30_000);
+                let bytes = rng.below(12_000);
                 let (start, end) = (place(offset), place(offset + bytes));
-                match random(&mut state, 6) {
+                match rng.below(6) {
                     0 => {
                         pages.set_len(offset);
                         plain.resize(start, 0);

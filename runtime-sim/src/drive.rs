@@ -2,86 +2,31 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_memory_disk::{
+    Chance, Device, DiskOperation, DiskStats, Fails, Image, Media, MemoryDir, Moment,
+    PowerLossHook, Usage,
+};
 use polyfs_net::runtime::Lane;
 
-use super::latency::{DiskOperation, Latencies, Usage};
-use super::media::Media;
-use super::moments::{Image, Moment};
-use super::{DriveDir, PowerLossHook, Shared, SimDir};
 use crate::{chance, context};
 
-/// How often an operation fails.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fails {
-    /// It works.
-    #[default]
-    Never,
-    /// The next so many times.
-    Next(u32),
-    /// Until told otherwise.
-    Always,
-}
-
-/// What shall go wrong.
-#[derive(Clone, Debug)]
-pub(super) struct Faults {
-    pub(super) read: Fails,
-    pub(super) write: Fails,
-    pub(super) sync: Fails,
-    pub(super) misdirect: Option<String>,
-    pub(super) power_fails_after: Option<u64>,
-    pub(super) power_fails_in_sync_of: Option<String>,
-    pub(super) capacity: u64,
-    pub(super) latencies: Latencies,
+/// How the disk delays the blocking work of each lane.
+#[derive(Default)]
+struct Lanes {
     delays: [Range<Duration>; 3],
     stalled_until: u64,
     paused: [bool; 3],
-}
-
-impl Default for Faults {
-    fn default() -> Self {
-        Self {
-            read: Fails::Never,
-            write: Fails::Never,
-            sync: Fails::Never,
-            misdirect: None,
-            power_fails_after: None,
-            power_fails_in_sync_of: None,
-            capacity: 1 << 40,
-            latencies: Latencies::default(),
-            delays: std::array::from_fn(|_| Duration::ZERO..Duration::ZERO),
-            stalled_until: 0,
-            paused: [false; 3],
-        }
-    }
-}
-
-/// What a disk has been through.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskStats {
-    /// Writes asked for.
-    pub writes: u64,
-    /// Syncs that succeeded, of files and of the directory.
-    pub syncs: u64,
-    /// Power cuts.
-    pub crashes: u64,
-    /// Unsynced changes that a power cut lost.
-    pub lost: u64,
-    /// Unsynced changes that survived a power cut.
-    pub kept: u64,
-    /// Unsynced writes of which a power cut left a part.
-    pub torn: u64,
-    /// Writes that went to the wrong place.
-    pub misdirected: u64,
+    /// The tasks that wait for a paused lane or a slow operation.
+    waiting: Vec<Waker>,
 }
 
 /// A machine's disk, as the test holds it. Outlives the machine's boots. Clones are the same disk.
 #[derive(Clone)]
-pub struct Drive(Arc<Shared>);
+pub struct Drive(Arc<Device>, Arc<Mutex<Lanes>>);
 
 fn slot(lane: Lane) -> usize {
     match lane {
@@ -93,12 +38,11 @@ fn slot(lane: Lane) -> usize {
 
 impl Drive {
     pub(crate) fn new(machine: u64) -> Self {
-        Self(Arc::new(Shared {
-            media: Mutex::new(Media::new(machine)),
-            on_power_loss: Mutex::new(None),
-            paused_tasks: Mutex::default(),
-            usage: Mutex::default(),
-        }))
+        let chance = Chance::Simulated {
+            bits: chance::bits,
+            record: context::record,
+        };
+        Self(Device::new(Media::new(machine, chance)), Arc::default())
     }
 
     /// What else happens when the power fails by itself ([`Drive::power_fails_after`]).
@@ -107,16 +51,8 @@ impl Drive {
     }
 
     /// Begins the next boot and hands out its directory.
-    pub(crate) fn boot(&self) -> SimDir {
-        let mut media = self.0.media.lock();
-        media.boot += 1;
-        media.in_use = true;
-        media.powered = true;
-        SimDir::on_drive(DriveDir {
-            shared: Arc::clone(&self.0),
-            boot: media.boot,
-            cipher: context::disk_cipher(),
-        })
+    pub(crate) fn boot(&self) -> MemoryDir {
+        self.0.boot(context::disk_cipher())
     }
 
     pub(crate) fn cut_power(&self) {
@@ -164,13 +100,13 @@ impl Drive {
 
     /// Sets the disk's size in bytes; beyond it writes answer `Full`. 1 TiB unless set.
     pub fn set_capacity(&self, bytes: u64) {
-        self.0.media.lock().faults.capacity = bytes;
+        self.0.media.lock().faults.capacity = Some(bytes);
     }
 
     /// Lets the disk be so small that, with what is on it, this much is left.
     pub fn leave_free(&self, bytes: u64) {
         let mut media = self.0.media.lock();
-        media.faults.capacity = media.used() + bytes;
+        media.faults.capacity = Some(media.used() + bytes);
     }
 
     /// Flips a bit of the byte at `offset` of a file, on the disk and in the cache. Nothing happens where nothing but
@@ -179,38 +115,13 @@ impl Drive {
     /// # Panics
     /// When there is no such file.
     pub fn rot(&self, name: &str, offset: u64) {
-        let bit = u32::try_from(chance::below(8)).expect("below 8");
-        let mut media = self.0.media.lock();
-        let id = *media
-            .names
-            .get(name)
-            .unwrap_or_else(|| panic!("bits rot in files that exist, not in {name}"));
-        context::record("rot", &[media.machine, id.0, offset]);
-        let file = media.file(id);
-        file.view.flip(offset, bit);
-        file.durable.flip(offset, bit);
+        self.0.media.lock().rot(name, offset);
     }
 
     /// Flips a bit somewhere in a file whose name begins with `prefix`, and tells where; `None` if nothing is written
     /// there.
     pub fn rot_somewhere(&self, prefix: &str) -> Option<(String, u64)> {
-        let mut places = Vec::new();
-        {
-            let mut media = self.0.media.lock();
-            let names: Vec<_> = media
-                .names
-                .iter()
-                .map(|(name, id)| (name.clone(), *id))
-                .collect();
-            for (name, id) in names
-                .into_iter()
-                .filter(|(name, _)| name.starts_with(prefix))
-            {
-                for page in media.file(id).view.written() {
-                    places.push((name.clone(), page));
-                }
-            }
-        }
+        let places = self.0.media.lock().written_pages(prefix);
         let (name, page) = places.get(chance::index(places.len()))?.clone();
         let offset = page * 4096 + chance::below(4096);
         self.rot(&name, offset);
@@ -221,17 +132,17 @@ impl Drive {
     /// stalled disk must step down).
     pub fn stall(&self, span: Duration) {
         let until = context::true_now() + u64::try_from(span.as_nanos()).expect("stalls are short");
-        self.0.media.lock().faults.stalled_until = until;
+        self.1.lock().stalled_until = until;
     }
 
     /// Blocking work on a lane neither starts nor completes until [`Drive::resume_lanes`].
     pub fn pause_lane(&self, lane: Lane) {
-        self.0.media.lock().faults.paused[slot(lane)] = true;
+        self.1.lock().paused[slot(lane)] = true;
     }
 
     /// Resumes all paused lanes.
     pub fn resume_lanes(&self) {
-        self.0.media.lock().faults.paused = [false; 3];
+        self.1.lock().paused = [false; 3];
         self.wake_paused();
     }
 
@@ -262,28 +173,29 @@ impl Drive {
         if self.latency_of(usage) != latency {
             return Poll::Ready(());
         }
-        self.0.paused_tasks.lock().push(task.waker().clone());
+        self.1.lock().waiting.push(task.waker().clone());
         Poll::Pending
     }
 
     fn wake_paused(&self) {
-        for task in std::mem::take(&mut *self.0.paused_tasks.lock()) {
+        let tasks = std::mem::take(&mut self.1.lock().waiting);
+        for task in tasks {
             task.wake();
         }
     }
 
     /// Ready unless the lane is paused.
     pub(crate) fn poll_lane(&self, lane: Lane, task: &Context<'_>) -> Poll<()> {
-        if !self.0.media.lock().faults.paused[slot(lane)] {
+        if !self.1.lock().paused[slot(lane)] {
             return Poll::Ready(());
         }
-        self.0.paused_tasks.lock().push(task.waker().clone());
+        self.1.lock().waiting.push(task.waker().clone());
         Poll::Pending
     }
 
     /// How long blocking work takes on a lane. Nothing unless set; what is not zero is a millisecond at least.
     pub fn set_delay(&self, lane: Lane, range: Range<Duration>) {
-        self.0.media.lock().faults.delays[slot(lane)] = range;
+        self.1.lock().delays[slot(lane)] = range;
     }
 
     /// What a power cut would find now.
@@ -326,12 +238,12 @@ impl Drive {
 
     /// How long the next piece of work on a lane takes.
     pub(crate) fn delay(&self, lane: Lane) -> Duration {
-        let range = self.0.media.lock().faults.delays[slot(lane)].clone();
+        let range = self.1.lock().delays[slot(lane)].clone();
         chance::span(&range)
     }
 
     /// Until when (true nanoseconds) the disk answers nothing; in the past if it answers.
     pub(crate) fn stalled_until(&self) -> u64 {
-        self.0.media.lock().faults.stalled_until
+        self.1.lock().stalled_until
     }
 }

@@ -1,53 +1,66 @@
-//! The faulty disk: files and names that outlive the machine's boots, and what a power cut makes of them.
-//!
-//! ```text
-//! Drive (test's handle) ─┐
-//! SimDir, SimDisk (of one boot) ─┴─ Media { files: view + durable + changes between them; names likewise }
-//! ```
-//! A write changes the *view* at once and is remembered as a *change*; a sync carries a file's changes over to the
-//! *durable* image; a power cut keeps an arbitrary part of the changes, each whole, torn at any byte, or not at all,
-//! and makes the durable image the view of the next boot. Names behave likewise, and are synced by the directory.
-//! Which failure happens where is drawn from the seed; *that* one happens is asked for through [`Drive`].
+//! The handles of one boot on a directory and its files.
 
-mod dir;
-mod drive;
-mod latency;
-mod media;
-mod moments;
-mod power;
-
+use std::fmt;
 use std::sync::Arc;
-use std::task::Waker;
 
 use parking_lot::Mutex;
-use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
-use polyfs_store::encryption::{FileCipher, StoreCipher};
+use polyfs_disk::encryption::{FileCipher, StoreCipher};
+use polyfs_disk::{Dir, Disk, DiskError, OpenMode, Space};
 
-pub use dir::{SimDir, SimDisk};
-pub use drive::{DiskStats, Drive, Fails};
-pub use latency::DiskOperation;
-pub(crate) use latency::Usage;
-use media::{FileId, Media};
-pub use moments::{Image, Moment, Survivors};
-
-use crate::chance;
+use crate::latency::{DiskOperation, Usage};
+use crate::media::{FileId, Media};
 
 /// What O_DIRECT asks of offsets, lengths and buffers, in bytes.
 const DIRECT_ALIGNMENT: usize = 4096;
 
 /// The disk's state, and what to do when the power fails in the middle of an operation.
-pub(crate) struct Shared {
-    media: Mutex<Media>,
-    on_power_loss: Mutex<Option<PowerLossHook>>,
-    /// The tasks that wait for a paused lane or a slow operation.
-    paused_tasks: Mutex<Vec<Waker>>,
+pub struct Device {
+    pub media: Mutex<Media>,
+    pub on_power_loss: Mutex<Option<PowerLossHook>>,
     /// The operations since a lane last took them.
-    usage: Mutex<Usage>,
+    pub usage: Mutex<Usage>,
 }
 
-pub(crate) type PowerLossHook = Arc<dyn Fn() + Send + Sync>;
+pub type PowerLossHook = Arc<dyn Fn() + Send + Sync>;
 
-impl Shared {
+impl fmt::Debug for Device {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Device")
+    }
+}
+
+impl Device {
+    pub fn new(media: Media) -> Arc<Self> {
+        Arc::new(Self {
+            media: Mutex::new(media),
+            on_power_loss: Mutex::default(),
+            usage: Mutex::default(),
+        })
+    }
+
+    /// Begins the next boot, and returns its directory.
+    pub fn boot(self: &Arc<Self>, cipher: Option<StoreCipher>) -> MemoryDir {
+        let mut media = self.media.lock();
+        media.boot += 1;
+        (media.in_use, media.powered, media.cipher) = (true, true, cipher);
+        MemoryDir {
+            device: Arc::clone(self),
+            boot: media.boot,
+        }
+    }
+
+    /// As [`Self::operate`], for a change. If the boot ends with it, it is left unsynced.
+    fn change(
+        &self,
+        boot: u64,
+        change: impl FnOnce(&mut Media) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        self.operate(boot, |media| {
+            let result = change(media);
+            media.count_operation().and(result)
+        })
+    }
+
     /// Runs an operation of the boot `boot`; kills the machine afterwards if the power failed in it.
     fn operate<T>(
         &self,
@@ -74,16 +87,16 @@ impl Shared {
 }
 
 /// The data directory of one boot of a machine. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct DriveDir {
-    shared: Arc<Shared>,
+#[derive(Clone, Debug)]
+pub struct MemoryDir {
+    pub(crate) device: Arc<Device>,
     boot: u64,
-    cipher: Option<StoreCipher>,
 }
 
 /// One open file, of one boot.
-pub(crate) struct DriveFile {
-    shared: Arc<Shared>,
+#[derive(Debug)]
+pub struct MemoryDisk {
+    device: Arc<Device>,
     boot: u64,
     file: FileId,
     direct: bool,
@@ -101,72 +114,85 @@ fn assert_plain(name: &str) {
     );
 }
 
-impl Dir for DriveDir {
-    type Disk = DriveFile;
+impl Dir for MemoryDir {
+    type Disk = MemoryDisk;
 
-    fn open(&self, name: &str, mode: OpenMode) -> Result<DriveFile, DiskError> {
+    fn open(&self, name: &str, mode: OpenMode) -> Result<MemoryDisk, DiskError> {
         assert_plain(name);
         let file = self
-            .shared
+            .device
             .operate(self.boot, |media| media.open(name, mode.create))?;
-        Ok(DriveFile {
-            shared: Arc::clone(&self.shared),
+        Ok(MemoryDisk {
+            device: Arc::clone(&self.device),
             boot: self.boot,
             file,
             direct: mode.direct,
             is_cold: name == "state.redb" && self.boot.is_multiple_of(2),
             is_data: name.starts_with("data-"),
-            cipher: FileCipher::new(self.cipher.as_ref(), name),
+            cipher: FileCipher::new(self.device.media.lock().cipher.as_ref(), name),
         })
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.shared.operate(self.boot, |media| Ok(media.list()))
+        self.device.operate(self.boot, |media| Ok(media.list()))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         assert_plain(to);
-        self.shared
-            .operate(self.boot, |media| media.rename(from, to))
+        self.device
+            .change(self.boot, |media| media.rename(from, to))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.shared.operate(self.boot, |media| media.remove(name))
+        self.device.change(self.boot, |media| media.remove(name))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.shared.usage.lock().count(DiskOperation::Sync);
-        self.shared.operate(self.boot, Media::sync_names)
+        self.device.usage.lock().count(DiskOperation::Sync);
+        self.device.operate(self.boot, |media| {
+            media.count_operation()?;
+            media.sync_names()
+        })
     }
 
     fn is_encrypted(&self) -> bool {
-        self.cipher.is_some()
+        self.device.media.lock().cipher.is_some()
+    }
+
+    fn can_punch(&self) -> bool {
+        !self.device.media.lock().faults.cannot_punch
+    }
+
+    fn headroom_bytes(&self) -> u64 {
+        self.device.media.lock().faults.headroom_bytes
     }
 
     fn space(&self) -> Result<Space, DiskError> {
-        self.shared.operate(self.boot, |media| Ok(media.space()))
+        self.device.operate(self.boot, |media| Ok(media.space()))
     }
 }
 
-impl DriveFile {
+impl MemoryDisk {
     fn operate<T>(
         &self,
         operation: impl FnOnce(&mut Media, FileId) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
-        self.shared
+        self.device
             .operate(self.boot, |media| operation(media, self.file))
+    }
+
+    fn change(
+        &self,
+        change: impl FnOnce(&mut Media, FileId) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        self.device
+            .change(self.boot, |media| change(media, self.file))
     }
 
     fn count_if_data(&self, operation: DiskOperation) {
         if self.is_data {
-            self.shared.usage.lock().count(operation);
+            self.device.usage.lock().count(operation);
         }
-    }
-
-    /// Whether its reads miss the page cache, as those of a slow data disk do.
-    fn misses_cache(&self) -> bool {
-        let latencies = self.shared.media.lock().faults.latencies;
-        self.is_cold || self.is_data && latencies.is_slow(DiskOperation::DataRead)
     }
 
     /// Production falls back silently where O_DIRECT refuses, so an unaligned access would be found there only on
@@ -184,7 +210,7 @@ impl DriveFile {
     }
 }
 
-impl Disk for DriveFile {
+impl Disk for MemoryDisk {
     fn len(&self) -> Result<u64, DiskError> {
         self.operate(|media, file| Ok(media.len(file)))
     }
@@ -194,8 +220,18 @@ impl Disk for DriveFile {
         self.count_if_data(DiskOperation::DataRead);
         self.cipher.read(offset, buffer, &|offset, buffer| {
             self.assert_aligned(offset, buffer);
-            self.operate(|media, file| media.read(file, offset, buffer))
+            self.operate(|media, file| {
+                media.direct_read_bytes += if self.direct { buffer.len() } else { 0 };
+                media.read(file, offset, buffer)
+            })
         })
+    }
+
+    /// The reads of a slow data disk miss the page cache too.
+    fn is_at_hand(&self, _: u64, _: u64) -> bool {
+        let faults = &self.device.media.lock().faults;
+        let is_slow = self.is_data && faults.latencies.is_slow(DiskOperation::DataRead);
+        !(self.is_cold || faults.is_cache_cold || is_slow)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -203,50 +239,45 @@ impl Disk for DriveFile {
         self.count_if_data(DiskOperation::DataWrite);
         self.cipher.write(offset, bytes, &|stored| {
             self.assert_aligned(offset, stored);
-            self.operate(|media, file| media.write(file, offset, stored))
+            self.change(|media, id| {
+                let file = media.file(id);
+                file.bytes_written += stored.len();
+                file.cached_writes += u64::from(!self.direct);
+                media.write(id, offset, stored)
+            })
         })
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
-        self.shared.usage.lock().count(DiskOperation::Sync);
+        self.device.usage.lock().count(DiskOperation::Sync);
         self.count_if_data(DiskOperation::DataWrite);
-        self.operate(Media::sync_file)
+        self.operate(|media, file| {
+            media.count_operation()?;
+            media.sync_file(file)
+        })
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), DiskError> {
         self.count_if_data(DiskOperation::DataWrite);
-        self.operate(|media, file| media.set_len(file, bytes))
+        self.change(|media, file| media.set_len(file, bytes))
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
         self.count_if_data(DiskOperation::DataWrite);
-        self.operate(|media, file| media.allocate(file, offset, bytes))
+        self.change(|media, file| media.allocate(file, offset, bytes))
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
         self.count_if_data(DiskOperation::DataWrite);
-        self.operate(|media, file| media.punch(file, offset, bytes))
+        self.change(|media, file| media.punch(file, offset, bytes))
     }
 }
 
-impl Drop for DriveFile {
+impl Drop for MemoryDisk {
     fn drop(&mut self) {
-        let mut media = self.shared.media.lock();
+        let mut media = self.device.media.lock();
         if media.is_of_boot(self.boot) {
             media.close(self.file);
-        }
-    }
-}
-
-/// Which part of `bytes` bytes a torn write leaves behind: a beginning, an end, or something in between.
-fn torn_part(bytes: usize) -> std::ops::Range<usize> {
-    let one = chance::index(bytes + 1);
-    match chance::below(3) {
-        0 => 0..one,
-        1 => one..bytes,
-        _ => {
-            let two = chance::index(bytes + 1);
-            one.min(two)..one.max(two)
         }
     }
 }

@@ -2,8 +2,12 @@
 //!
 //! The store assumes this of a disk (see the end of docs/reference/format.md). A write that was followed by a successful
 //! `sync_data` survives a power failure. Other writes may survive wholly, in part or not at all, in any order. After a
-//! failed sync the stored bytes are unknown. runtime-tokio implements the traits for real disks, and runtime-sim for
-//! faulty ones.
+//! failed sync the stored bytes are unknown. runtime-tokio implements the traits for real disks, and harness/memory-disk
+//! for faulty ones.
+#![warn(missing_docs)]
+
+pub mod aligned;
+pub mod encryption;
 
 use thiserror::Error;
 

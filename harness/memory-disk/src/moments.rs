@@ -1,13 +1,13 @@
 //! What a power cut would find, without one: so that a single run shows the ends of many.
 //!
 //! Owns moments (a disk in the middle of a write or sync), images (what a cut there leaves) and how an image is told from
-//! another. What a cut does to unsynced changes is [`super::power`]'s business.
+//! another. What a cut does to unsynced changes is `power`'s business.
 
 use crc_fast::crc32_iscsi;
-use polyfs_store::memory::pages::Pages;
 
-use super::media::Media;
-use super::power::LossMode;
+use crate::media::Media;
+use crate::pages::Pages;
+use crate::power::LossMode;
 
 /// A disk in the middle of a write or a sync.
 #[derive(Clone, Debug)]
@@ -33,10 +33,10 @@ impl Moment {
     #[must_use]
     pub fn cut(&self, survivors: Survivors) -> Image {
         let mut media = self.0.clone();
-        media.lose_power(|| match survivors {
+        media.lose_power(|chance| match survivors {
             Survivors::Nothing => LossMode::AllLost,
             Survivors::Everything => LossMode::AllKept,
-            Survivors::Some => LossMode::draw(),
+            Survivors::Some => LossMode::draw(chance),
         });
         Image(media)
     }
@@ -83,7 +83,8 @@ impl Fingerprint {
 }
 
 impl Media {
-    pub(super) fn moment(&mut self) -> Moment {
+    /// What a power cut would find now.
+    pub fn moment(&mut self) -> Moment {
         let moments = self.moments.take();
         let moment = Moment(Box::new(self.clone()));
         self.moments = moments;
@@ -91,7 +92,7 @@ impl Media {
     }
 
     /// Remembers what is on the disk now, if that is wanted.
-    pub(super) fn remember_moment(&mut self) {
+    pub(crate) fn remember_moment(&mut self) {
         if self.moments.is_some() {
             let moment = self.moment();
             self.moments.get_or_insert_default().push(moment);
@@ -99,13 +100,14 @@ impl Media {
     }
 
     /// Takes over what an image holds.
-    pub(super) fn insert(&mut self, image: &Image) {
+    pub fn insert(&mut self, image: &Image) {
         assert!(!self.in_use, "a disk is exchanged while its machine is off");
         *self = Self {
             machine: self.machine,
             boot: self.boot,
             faults: self.faults.clone(),
             stats: self.stats,
+            chance: self.chance.clone(),
             moments: None,
             ..(*image.0).clone()
         };

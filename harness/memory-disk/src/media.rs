@@ -1,32 +1,39 @@
 //! What is on the disk, and what each operation does to it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crc_fast::crc32_iscsi;
-use polyfs_store::disk::{DiskError, Space};
-use polyfs_store::memory::pages::{Change, PAGE, Pages};
+use polyfs_disk::encryption::StoreCipher;
+use polyfs_disk::{DiskError, Space};
 
-use super::drive::{DiskStats, Fails, Faults};
-use super::moments::Moment;
-use super::torn_part;
-use crate::{chance, context};
+use crate::chance::Chance;
+use crate::faults::{DiskStats, Faults};
+use crate::moments::Moment;
+use crate::pages::{Change, PAGE, Pages};
+use crate::power::LossMode;
 
 /// A file, whatever its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct FileId(pub(super) u64);
+pub(crate) struct FileId(pub(crate) u64);
 
 /// One file: what the machine sees, what would survive a power cut for sure, and the changes between the two.
 #[derive(Clone, Debug, Default)]
-pub(super) struct File {
-    pub(super) view: Pages,
-    pub(super) durable: Pages,
-    pub(super) changes: Vec<Change>,
-    pub(super) handles: usize,
+pub(crate) struct File {
+    pub(crate) view: Pages,
+    pub(crate) durable: Pages,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) handles: usize,
+    /// Pages with read errors: the number of reads so far, and the reads that fail.
+    pub(crate) worn: BTreeMap<u64, (u32, Range<u32>)>,
+    pub(crate) bytes_written: usize,
+    /// The writes through handles that are not direct.
+    pub(crate) cached_writes: u64,
 }
 
 /// A change to the names of a directory.
 #[derive(Clone, Debug)]
-pub(super) enum NameChange {
+pub(crate) enum NameChange {
     /// A new file got a name.
     Create(String, FileId),
     /// A file went from one name to another, replacing what was there.
@@ -37,23 +44,28 @@ pub(super) enum NameChange {
 
 /// The whole disk of a machine.
 #[derive(Clone, Debug)]
-pub(super) struct Media {
+pub struct Media {
+    pub(crate) chance: Chance,
+    pub(crate) cipher: Option<StoreCipher>,
     /// Whose disk it is, for the trace.
-    pub(super) machine: u64,
-    pub(super) files: BTreeMap<FileId, File>,
-    pub(super) names: BTreeMap<String, FileId>,
-    pub(super) durable_names: BTreeMap<String, FileId>,
-    pub(super) name_changes: Vec<NameChange>,
-    pub(super) boot: u64,
+    pub(crate) machine: u64,
+    pub(crate) files: BTreeMap<FileId, File>,
+    pub(crate) names: BTreeMap<String, FileId>,
+    pub(crate) durable_names: BTreeMap<String, FileId>,
+    pub(crate) name_changes: Vec<NameChange>,
+    pub(crate) boot: u64,
     /// Whether a boot of this machine has it in use.
-    pub(super) in_use: bool,
+    pub(crate) in_use: bool,
     /// What was not synced is in some cache: it outlives a program that is killed.
-    pub(super) powered: bool,
-    pub(super) faults: Faults,
-    pub(super) stats: DiskStats,
+    pub(crate) powered: bool,
+    pub faults: Faults,
+    pub stats: DiskStats,
     /// What a power cut would have found at each write and sync, if that is remembered.
-    pub(super) moments: Option<Vec<Moment>>,
-    pub(super) next_file: u64,
+    pub moments: Option<Vec<Moment>>,
+    pub(crate) next_file: u64,
+    /// The number of changes and syncs.
+    pub(crate) operations: u64,
+    pub(crate) direct_read_bytes: usize,
 }
 
 fn io_error(what: &str) -> DiskError {
@@ -61,8 +73,11 @@ fn io_error(what: &str) -> DiskError {
 }
 
 impl Media {
-    pub(super) fn new(machine: u64) -> Self {
+    /// An empty disk that is switched off.
+    pub fn new(machine: u64, chance: Chance) -> Self {
         Self {
+            chance,
+            cipher: None,
             machine,
             files: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -75,33 +90,50 @@ impl Media {
             stats: DiskStats::default(),
             moments: None,
             next_file: 0,
+            operations: 0,
+            direct_read_bytes: 0,
         }
     }
 
-    pub(super) fn is_of_boot(&self, boot: u64) -> bool {
+    pub(crate) fn is_of_boot(&self, boot: u64) -> bool {
         self.in_use && self.boot == boot
     }
 
     /// Whether a file's name begins like this.
-    pub(super) fn is_called(&self, file: FileId, prefix: &str) -> bool {
+    pub(crate) fn is_called(&self, file: FileId, prefix: &str) -> bool {
         let mut names = self.names.iter();
         names.any(|(name, named)| *named == file && name.starts_with(prefix))
     }
 
-    pub(super) fn file(&mut self, file: FileId) -> &mut File {
+    pub(crate) fn file(&mut self, file: FileId) -> &mut File {
         self.files
             .get_mut(&file)
             .expect("a file lives as long as a handle of the same boot")
     }
 
+    pub(crate) fn named(&mut self, name: &str) -> &mut File {
+        let id = self.names.get(name);
+        self.file(*id.unwrap_or_else(|| panic!("there is no file {name}")))
+    }
+
+    /// Counts a change or a sync. Fails if the boot is to end with it.
+    pub(crate) fn count_operation(&mut self) -> Result<(), DiskError> {
+        self.operations += 1;
+        if self.faults.stops_at.is_some_and(|at| self.operations >= at) {
+            self.in_use = false;
+            return Err(DiskError::PowerLost);
+        }
+        Ok(())
+    }
+
     fn record(&self, what: &'static str, file: FileId, numbers: [u64; 3]) {
         let [a, b, c] = numbers;
-        context::record(what, &[self.machine, file.0, a, b, c]);
+        self.chance.record(what, &[self.machine, file.0, a, b, c]);
     }
 
     // Names.
 
-    pub(super) fn open(&mut self, name: &str, create: bool) -> Result<FileId, DiskError> {
+    pub(crate) fn open(&mut self, name: &str, create: bool) -> Result<FileId, DiskError> {
         let id = match self.names.get(name) {
             Some(id) => *id,
             None if create => {
@@ -112,6 +144,7 @@ impl Media {
                 self.name_changes
                     .push(NameChange::Create(name.to_owned(), id));
                 self.record("create", id, [0; 3]);
+                self.count_operation()?;
                 id
             }
             None => return Err(DiskError::NotFound(name.to_owned())),
@@ -120,16 +153,16 @@ impl Media {
         Ok(id)
     }
 
-    pub(super) fn close(&mut self, file: FileId) {
+    pub(crate) fn close(&mut self, file: FileId) {
         self.file(file).handles -= 1;
         self.forget_nameless();
     }
 
-    pub(super) fn list(&self) -> Vec<String> {
+    pub(crate) fn list(&self) -> Vec<String> {
         self.names.keys().cloned().collect()
     }
 
-    pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+    pub(crate) fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let Some(id) = self.names.remove(from) else {
             return Err(DiskError::NotFound(from.to_owned()));
         };
@@ -140,7 +173,7 @@ impl Media {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, name: &str) -> Result<(), DiskError> {
+    pub(crate) fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let Some(id) = self.names.remove(name) else {
             return Err(DiskError::NotFound(name.to_owned()));
         };
@@ -150,7 +183,7 @@ impl Media {
         Ok(())
     }
 
-    pub(super) fn sync_names(&mut self) -> Result<(), DiskError> {
+    pub(crate) fn sync_names(&mut self) -> Result<(), DiskError> {
         self.remember_moment();
         self.burn_fuse()?;
         if self.faults.sync.strikes() {
@@ -176,17 +209,26 @@ impl Media {
 
     // Bytes.
 
-    pub(super) fn len(&mut self, file: FileId) -> u64 {
+    pub(crate) fn len(&mut self, file: FileId) -> u64 {
         self.file(file).view.len()
     }
 
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         file: FileId,
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<(), DiskError> {
-        if self.faults.read.strikes() {
+        let pages = offset / PAGE as u64
+            ..offset
+                .saturating_add(buffer.len() as u64)
+                .div_ceil(PAGE as u64);
+        let mut is_worn = false;
+        for (_, (reads, failing)) in self.file(file).worn.range_mut(pages) {
+            is_worn |= failing.contains(reads);
+            *reads += 1;
+        }
+        if self.faults.read.strikes() || is_worn {
             return Err(io_error("read"));
         }
         let view = &self.file(file).view;
@@ -206,7 +248,7 @@ impl Media {
         file.changes.push(change);
     }
 
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         file: FileId,
         offset: u64,
@@ -217,7 +259,7 @@ impl Media {
         self.stats.writes += 1;
         if self.faults.write.strikes() {
             // Some of it may have got through before the error.
-            let part = ..chance::index(bytes.len() + 1);
+            let part = ..self.chance.index(bytes.len() + 1);
             self.change(file, Change::Write(offset, bytes[part].to_vec()));
             return Err(io_error("write"));
         }
@@ -245,7 +287,7 @@ impl Media {
         self.faults.misdirect = None;
         self.stats.misdirected += 1;
         let places = (len - bytes) / PAGE as u64 + 1;
-        let mut wrong = chance::below(places) * PAGE as u64;
+        let mut wrong = self.chance.below(places) * PAGE as u64;
         if wrong == offset {
             wrong = if offset == 0 { PAGE as u64 } else { 0 };
         }
@@ -253,14 +295,14 @@ impl Media {
         wrong
     }
 
-    pub(super) fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
+    pub(crate) fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
         let before = self.file(file).view.len();
         self.record("set length", file, [before, len, 0]);
         self.change(file, Change::Length(before, len));
         Ok(())
     }
 
-    pub(super) fn allocate(
+    pub(crate) fn allocate(
         &mut self,
         file: FileId,
         offset: u64,
@@ -274,13 +316,16 @@ impl Media {
         Ok(())
     }
 
-    pub(super) fn punch(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), DiskError> {
+    pub(crate) fn punch(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), DiskError> {
+        if self.faults.cannot_punch {
+            return Err(DiskError::Full);
+        }
         self.record("punch", file, [offset, bytes, 0]);
         self.change(file, Change::Punch(offset, bytes));
         Ok(())
     }
 
-    pub(super) fn sync_file(&mut self, id: FileId) -> Result<(), DiskError> {
+    pub(crate) fn sync_file(&mut self, id: FileId) -> Result<(), DiskError> {
         self.remember_moment();
         self.burn_fuse()?;
         self.cut_power_in_sync(id)?;
@@ -288,6 +333,13 @@ impl Media {
         if self.faults.sync.strikes() {
             self.fail_sync(id);
             return Err(io_error("sync"));
+        }
+        if let Some((_, error)) = self.faults.sync_error.take_if(|(left, _)| *left == 0) {
+            self.settle_file(id, LossMode::Shuffled);
+            return Err(error);
+        }
+        if let Some((left, _)) = &mut self.faults.sync_error {
+            *left -= 1;
         }
         self.stats.syncs += 1;
         let file = self.file(id);
@@ -301,11 +353,10 @@ impl Media {
     /// A failed sync, as Linux has it: some changes got through, some may get through yet, and some never will, though
     /// the machine goes on to read them from its cache and the next sync succeeds.
     fn fail_sync(&mut self, id: FileId) {
-        let file = self.file(id);
-        for change in std::mem::take(&mut file.changes) {
-            match chance::below(3) {
-                0 => change.apply(&mut file.durable),
-                1 => file.changes.push(change),
+        for change in std::mem::take(&mut self.file(id).changes) {
+            match self.chance.below(3) {
+                0 => change.apply(&mut self.file(id).durable),
+                1 => self.file(id).changes.push(change),
                 _ => {}
             }
         }
@@ -314,13 +365,13 @@ impl Media {
     // Room.
 
     /// Bytes on it.
-    pub(super) fn used(&self) -> u64 {
+    pub fn used(&self) -> u64 {
         let pages = self.files.values().map(|file| file.view.count());
         pages.sum::<u64>() * PAGE as u64
     }
 
-    pub(super) fn space(&self) -> Space {
-        let total = self.faults.capacity;
+    pub(crate) fn space(&self) -> Space {
+        let total = self.faults.capacity.unwrap_or(1 << 40);
         Space {
             free: total.saturating_sub(self.used()),
             total,
@@ -346,6 +397,35 @@ impl Media {
 
     // Damage.
 
+    /// Flips a bit of a byte, on the disk and in the cache, unless its page holds only zeros.
+    ///
+    /// # Panics
+    /// When there is no such file.
+    pub fn rot(&mut self, name: &str, offset: u64) {
+        let bit = u32::try_from(self.chance.below(8)).expect("below 8");
+        let file = self.named(name);
+        file.view.flip(offset, bit);
+        file.durable.flip(offset, bit);
+        self.chance
+            .record("rot", &[self.machine, self.names[name].0, offset]);
+    }
+
+    /// The pages that hold bytes other than zero, in the files whose names have this prefix.
+    pub fn written_pages(&self, prefix: &str) -> Vec<(String, u64)> {
+        let named = self
+            .names
+            .iter()
+            .filter(|(name, _)| name.starts_with(prefix));
+        named
+            .flat_map(|(name, id)| {
+                self.files[id]
+                    .view
+                    .contents()
+                    .map(|(page, _)| (name.clone(), page))
+            })
+            .collect()
+    }
+
     /// Counts one write or sync towards the power failure that was asked for.
     fn burn_fuse(&mut self) -> Result<(), DiskError> {
         match &mut self.faults.power_fails_after {
@@ -360,28 +440,4 @@ impl Media {
             }
         }
     }
-}
-
-impl Fails {
-    /// Whether it strikes this time; counts down.
-    pub(super) fn strikes(&mut self) -> bool {
-        match self {
-            Self::Never => false,
-            Self::Always => true,
-            Self::Next(0) => {
-                *self = Self::Never;
-                false
-            }
-            Self::Next(left) => {
-                *left -= 1;
-                true
-            }
-        }
-    }
-}
-
-/// What is left of a write that the power cut tore: the range kept.
-pub(super) fn tear(offset: u64, bytes: &[u8]) -> Change {
-    let part = torn_part(bytes.len());
-    Change::Write(offset + part.start as u64, bytes[part].to_vec())
 }
