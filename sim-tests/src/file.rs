@@ -1,6 +1,7 @@
 //! An open file of a mount, for calls that no history tells of: whoever makes them judges them.
 
 use polyfs_driver::ClientHandle;
+use polyfs_model::calls;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -17,14 +18,7 @@ pub(crate) struct File<'a> {
 
 /// An inode of root's.
 pub(crate) fn new(kind: FileKind) -> NewInode {
-    NewInode {
-        kind,
-        mode: 0o755,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Vec::new().into(),
-    }
+    calls::new_inode(kind, 0o755)
 }
 
 impl<'a> File<'a> {
@@ -57,13 +51,7 @@ impl<'a> File<'a> {
 
     /// pwrite(2).
     pub(crate) async fn write(&self, offset: usize, data: Vec<u8>) -> Result<(), FsError> {
-        let call = Call::Write {
-            ino: self.ino,
-            handle: self.handle,
-            offset: Some(offset as u64),
-            data: data.into(),
-            mapped: false,
-        };
+        let call = calls::write((self.ino, self.handle), Some(offset as u64), data.into());
         ask(self.client, call).await.map(drop)
     }
 
@@ -101,13 +89,7 @@ impl<'a> File<'a> {
             handle: source.handle,
             offset,
         });
-        let call = Call::Allocate {
-            ino: self.ino,
-            handle: self.handle,
-            offset,
-            len,
-            mode: AllocateMode::Extend,
-        };
+        let call = calls::allocate((self.ino, self.handle), offset, len, AllocateMode::Extend);
         match ask_with(
             self.client,
             CallContext {
@@ -133,17 +115,7 @@ impl<'a> File<'a> {
         let mut content = Vec::new();
         loop {
             let (offset, size) = (content.len() as u64, 1 << 20);
-            match ask(
-                client,
-                Call::Read {
-                    ino,
-                    handle,
-                    offset,
-                    size,
-                },
-            )
-            .await?
-            {
+            match ask(client, calls::read((ino, handle), offset, size)).await? {
                 Reply::Data(bytes) if bytes.is_empty() => return Ok(content),
                 Reply::Data(bytes) => content.extend_from_slice(&bytes),
                 other => panic!("a read is answered with {other:?}"),

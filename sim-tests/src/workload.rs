@@ -12,6 +12,7 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use polyfs_driver::ClientHandle;
+use polyfs_model::calls;
 use polyfs_model::generate::Workload;
 use polyfs_model::history::{ClientId, Event, History, Kind};
 use polyfs_net::Runtime;
@@ -452,14 +453,9 @@ impl<R: Runtime> User<R> {
         // Once past the end, to see that it is the end.
         while offset <= attr.size {
             let size = READ_BYTES;
-            self.call(Call::Read {
-                ino,
-                handle,
-                offset,
-                size,
-            })
-            .await
-            .ok();
+            self.call(calls::read((ino, handle), offset, size))
+                .await
+                .ok();
             offset += u64::from(READ_BYTES);
         }
         let owner = None;

@@ -83,20 +83,12 @@ fn written(cluster: &mut Cluster, name: &str, len: usize) -> File {
 }
 
 fn fsync(cluster: &mut Cluster, (ino, handle): File) -> Outcome {
-    cluster.call(Call::Sync {
-        ino,
-        handle: Some(handle),
-        data_only: true,
-    })
+    cluster.call(calls::fdatasync(ino, Some(handle)))
 }
 
 fn close(cluster: &mut Cluster, (ino, handle): File) {
     cluster
-        .call(Call::Flush {
-            ino,
-            handle,
-            owner: LockOwner(1),
-        })
+        .call(calls::flush((ino, handle), LockOwner(1)))
         .unwrap();
     cluster.call(calls::release((ino, handle))).unwrap();
 }
@@ -309,14 +301,7 @@ fn a_call_that_needs_a_closed_file_does_not_wait_for_the_timer() {
         utimens,
         |ino| calls::fsync(ino, None),
         |_| Call::SYNC_MOUNT,
-        |_| Call::Rename {
-            dir: ROOT,
-            name: "a".into(),
-            to_dir: ROOT,
-            to_name: "b".into(),
-            mode: RenameMode::NoReplace,
-            victim: None,
-        },
+        |_| calls::rename((ROOT, "a"), (ROOT, "b"), RenameMode::NoReplace),
     ];
     for (call, expected) in calls.into_iter().zip([2, 2, 2, 3]) {
         let cluster = &mut setup();

@@ -8,7 +8,7 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{LeaseKind, LeaseSerial, Recall, RecallKind};
-use polyfs_schema::vfs::{Call, DirEntry, Handle, Outcome, Reply, XattrMode};
+use polyfs_schema::vfs::{Call, DirEntry, Outcome, Reply, XattrMode};
 
 use crate::calls;
 use crate::cluster::{Cluster, Packet, ROOT};
@@ -54,13 +54,7 @@ fn list(cluster: &mut Cluster) -> Vec<DirEntry> {
     let mut all = Vec::<DirEntry>::new();
     loop {
         let cookie = all.last().map_or(Cookie(0), |entry| entry.cookie);
-        match cluster.call(Call::ReadDir {
-            ino: ROOT,
-            handle: Handle(0),
-            cookie,
-            limit: 256,
-            plus: false,
-        }) {
+        match cluster.call(calls::read_dir(ROOT, cookie, 256)) {
             Ok(Reply::Entries(entries)) if entries.is_empty() => return all,
             Ok(Reply::Entries(entries)) => all.extend(entries),
             other => panic!("{other:?}"),

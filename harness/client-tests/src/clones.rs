@@ -384,13 +384,7 @@ fn change_at_random(cluster: &mut Cluster, rng: &mut Rng, file: File, expected: 
     let (at, len) = (position(), 1 + position() / 2);
     let mut allocate = |mode| {
         cluster
-            .call(Call::Allocate {
-                ino: file.0,
-                handle: file.1,
-                offset: at as u64,
-                len: len as u64,
-                mode,
-            })
+            .call(calls::allocate(file, at as u64, len as u64, mode))
             .unwrap()
     };
     match rng.below(8) {

@@ -40,13 +40,7 @@ fn start(cluster: &mut Cluster, from: (File, usize), to: (File, usize), len: usi
         offset,
     });
     let ((ino, handle), offset) = (to.0, to.1 as u64);
-    let call = Call::Allocate {
-        ino,
-        handle,
-        offset,
-        len: len as u64,
-        mode: AllocateMode::Extend,
-    };
+    let call = calls::allocate((ino, handle), offset, len as u64, AllocateMode::Extend);
     let context = CallContext {
         copy_from,
         ..CallContext::default()

@@ -10,7 +10,7 @@ use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::limits::{LOCK_CALLS_ASKED, SLOTS_PER_SESSION};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{MetaOp, RequestBody};
-use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, Outcome};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, Outcome};
 
 use crate::calls::{self, File, create, created, data, fsync, release};
 use crate::cluster::{Cluster, Config, META, ROOT};
@@ -33,27 +33,12 @@ fn open(cluster: &mut Cluster, mount: usize, number: usize) -> File {
 }
 
 const fn lock((ino, _): File, byte: u64, kind: LockKind) -> Call {
-    let lock = LockRange {
-        start: byte,
-        end: byte,
-        kind,
-        pid: 1,
-    };
-    Call::SetLock {
-        ino,
-        owner: OWNER,
-        lock,
-        wait: false,
-    }
+    let lock = calls::range(byte, byte, kind);
+    calls::set_lock(ino, OWNER, lock, false)
 }
 
 const fn unlock((ino, _): File, byte: u64) -> Call {
-    Call::Unlock {
-        ino,
-        owner: OWNER,
-        start: byte,
-        end: byte,
-    }
+    calls::unlock(ino, OWNER, byte, byte)
 }
 
 fn write(file: File, text: &'static str) -> Call {

@@ -9,7 +9,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, VIEW_LIFE};
 use polyfs_schema::place::Cookie;
 use polyfs_schema::request::Answer;
-use polyfs_schema::vfs::{Call, Handle, LockOwner};
+use polyfs_schema::vfs::{Call, LockOwner};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::calls;
@@ -64,11 +64,7 @@ fn write_files(cluster: &mut Cluster, numbers: Range<u32>) -> (usize, usize) {
         cluster.call(Call::GetAttr { ino: ROOT }).unwrap();
         assert!(!exists(cluster, number));
         let file = calls::created(cluster.call(calls::create(ROOT, &format!("f{number}"))));
-        let flush = Call::Flush {
-            ino: file.0,
-            handle: file.1,
-            owner: LockOwner(1),
-        };
+        let flush = calls::flush(file, LockOwner(1));
         for call in [
             calls::write(file, Some(0), "data".into()),
             flush,
@@ -160,13 +156,7 @@ fn the_names_of_a_split_directory_are_listed_without_views() {
             cluster.call(make(10)).unwrap();
         }
         cluster.network.hold(Packet::is_response);
-        cluster.start(Call::ReadDir {
-            ino: ROOT,
-            handle: Handle(0),
-            cookie: Cookie::DOT_DOT,
-            limit: 5,
-            plus: false,
-        });
+        cluster.start(calls::read_dir(ROOT, Cookie::DOT_DOT, 5));
         cluster.pass_millis(5);
         let Some(Input::Answer { answer, .. }) = cluster.network.take_held().pop() else {
             panic!("the listing is cached");

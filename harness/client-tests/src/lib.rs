@@ -6,7 +6,6 @@
 
 mod batches;
 mod cached_queries;
-mod calls;
 mod clocks;
 mod clones;
 mod cluster;
@@ -29,3 +28,5 @@ mod splits;
 mod syncs;
 mod tails;
 mod takeover;
+
+use polyfs_model::calls;

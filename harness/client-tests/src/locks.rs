@@ -6,9 +6,9 @@ use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::RecallKind;
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Reply};
 
-use crate::calls::{File, data, new_inode, opened, read, write};
+use crate::calls::{self, File, data, new_inode, opened, read, write};
 use crate::cluster::{Cluster, Config, ROOT};
 
 /// A mount, and the lock owner of a program on it.
@@ -38,21 +38,8 @@ fn shared_file(level: Level) -> (Cluster, Ino) {
 }
 
 fn start_lock(cluster: &mut Cluster, ino: Ino, (mount, owner): Program, kind: LockKind) -> CallId {
-    let lock = LockRange {
-        start: 0,
-        end: 9,
-        kind,
-        pid: 1,
-    };
-    cluster.start_on(
-        mount,
-        Call::SetLock {
-            ino,
-            owner,
-            lock,
-            wait: true,
-        },
-    )
+    let lock = calls::range(0, 9, kind);
+    cluster.start_on(mount, calls::set_lock(ino, owner, lock, true))
 }
 
 fn lock(cluster: &mut Cluster, ino: Ino, program: Program, kind: LockKind) {
@@ -62,15 +49,7 @@ fn lock(cluster: &mut Cluster, ino: Ino, program: Program, kind: LockKind) {
 
 fn unlock(cluster: &mut Cluster, ino: Ino, (mount, owner): Program) {
     cluster
-        .call_on(
-            mount,
-            Call::Unlock {
-                ino,
-                owner,
-                start: 0,
-                end: 9,
-            },
-        )
+        .call_on(mount, calls::unlock(ino, owner, 0, 9))
         .unwrap();
 }
 
@@ -191,15 +170,7 @@ fn a_waiter_that_is_overtaken_takes_the_lease_only_once() {
     for (turn, [(mount, owner), next]) in (1..).zip([[one, two], [two, one]].repeat(10)) {
         cluster.pass_millis(7);
         let (start, end) = (0, 9);
-        cluster.start_on(
-            mount,
-            Call::Unlock {
-                ino,
-                owner,
-                start,
-                end,
-            },
-        );
+        cluster.start_on(mount, calls::unlock(ino, owner, start, end));
         let locking = start_lock(&mut cluster, ino, next, LockKind::Exclusive);
         finish_turn(&mut cluster, 0, file, locking, turn);
     }
@@ -232,15 +203,7 @@ fn a_waiter_that_keeps_losing_polls_no_faster() {
     let waiting = start_lock(&mut cluster, ino, waiter, LockKind::Exclusive);
     for [(mount, owner), next] in [[one, two], [two, one]].repeat(10) {
         cluster.pass_millis(7);
-        cluster.start_on(
-            mount,
-            Call::Unlock {
-                ino,
-                owner,
-                start: 0,
-                end: 9,
-            },
-        );
+        cluster.start_on(mount, calls::unlock(ino, owner, 0, 9));
         lock(&mut cluster, ino, next, LockKind::Exclusive);
     }
     cluster.pass_millis(1000);

@@ -9,7 +9,7 @@ use polyfs_schema::place::{Cookie, NameHash, Place};
 use polyfs_schema::records::key;
 use polyfs_schema::request::{MetaOp, MetaQuery, RequestBody, Space};
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, OpenFlags, Reply};
 
 use crate::calls::{self, new_inode};
 use crate::cluster::{Cluster, Packet, ROOT, SALT, Sent};
@@ -76,13 +76,7 @@ fn a_split_directory_merges_its_parts_before_the_master_knows_of_the_split() {
             (u64::from(number) + 1, made.btime, made.btime)
         );
     }
-    let list = Call::ReadDir {
-        ino: ROOT,
-        handle: Handle(0),
-        cookie: Cookie::DOT_DOT,
-        limit: 99,
-        plus: true,
-    };
+    let list = calls::read_dir_plus(ROOT, Cookie::DOT_DOT, 99);
     let Ok(Reply::Entries(entries)) = cluster.call(list) else {
         panic!("it can be listed");
     };

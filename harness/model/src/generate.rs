@@ -15,6 +15,8 @@ use polyfs_schema::vfs::{
 };
 use rand::{Rng, RngExt as _};
 
+use crate::calls;
+
 /// The number of distinct names.
 const NAMES: u32 = 6;
 /// The most directories that a workload tracks.
@@ -208,11 +210,7 @@ impl Workload {
         }
         if self.open.len() > OPEN_MAX {
             let (ino, handle, _) = self.open.remove(0);
-            return Call::Release {
-                ino,
-                handle,
-                owner: None,
-            };
+            return calls::release((ino, handle));
         }
         if let Some(walk) = &mut self.walk
             && random.random_ratio(1, 2)
@@ -255,13 +253,7 @@ impl Workload {
             let (ino, handle, flags) = self.open[random.random_range(0..self.open.len())];
             for _ in (0..random.random_range(2..6)).filter(|_| flags.write) {
                 let len = random.random_range(1..3000);
-                calls.push_back(Call::Write {
-                    ino,
-                    handle,
-                    offset: None,
-                    data: bytes(random, len),
-                    mapped: false,
-                });
+                calls.push_back(calls::write((ino, handle), None, bytes(random, len)));
                 calls.push_back(Call::Sync {
                     ino,
                     handle: Some(handle),
@@ -294,19 +286,10 @@ impl Workload {
                     mode: Some(random.random_range(0..0o777)),
                     ..SetAttr::default()
                 };
-                Call::SetAttr {
-                    ino,
-                    set,
-                    size: None,
-                    handle: None,
-                }
+                calls::set_attr(ino, set)
             }
             1 => Call::Unlink { dir, name },
-            2 => Call::Flush {
-                ino,
-                handle,
-                owner: LockOwner(handle.0),
-            },
+            2 => calls::flush((ino, handle), LockOwner(handle.0)),
             _ if random.random_ratio(1, 4) => return None,
             _ => Call::Create {
                 dir,
@@ -357,12 +340,7 @@ impl Workload {
                 };
             }
         }
-        Call::SetAttr {
-            ino,
-            set,
-            size: None,
-            handle: None,
-        }
+        calls::set_attr(ino, set)
     }
 
     fn on_extensions(&self, random: &mut impl Rng) -> Call {
@@ -530,12 +508,7 @@ impl Workload {
                     mode,
                     ..SetAttr::default()
                 };
-                Call::SetAttr {
-                    ino,
-                    set,
-                    size: None,
-                    handle: None,
-                }
+                calls::set_attr(ino, set)
             }
             5 => {
                 let (name, mode) = (b"user.x".to_vec(), XattrMode::Set);
@@ -582,20 +555,13 @@ impl Workload {
         match what {
             0..35 => {
                 let len = random.random_range(1..=(self.size_max / 4).clamp(1, 4096));
-                Call::Write {
-                    ino,
-                    handle,
-                    offset: (!flags.append).then_some(offset),
-                    data: bytes(random, len),
-                    mapped: false,
-                }
+                calls::write(
+                    (ino, handle),
+                    (!flags.append).then_some(offset),
+                    bytes(random, len),
+                )
             }
-            35..65 => Call::Read {
-                ino,
-                handle,
-                offset,
-                size: 4096,
-            },
+            35..65 => calls::read((ino, handle), offset, 4096),
             65..73 => Call::Sync {
                 ino,
                 handle: Some(handle),
@@ -617,31 +583,15 @@ impl Workload {
                     _ => AllocateMode::Extend,
                 };
                 let len = random.random_range(1..=self.size_max);
-                Call::Allocate {
-                    ino,
-                    handle,
-                    offset,
-                    len,
-                    mode,
-                }
+                calls::allocate((ino, handle), offset, len, mode)
             }
             84..90 => {
                 let (owner, lock) = (LockOwner(handle.0), lock(random));
-                Call::SetLock {
-                    ino,
-                    owner,
-                    lock,
-                    wait: false,
-                }
+                calls::set_lock(ino, owner, lock, false)
             }
             90..93 => {
                 let start = random.random_range(0..8);
-                Call::Unlock {
-                    ino,
-                    owner: LockOwner(handle.0),
-                    start,
-                    end: start + 4,
-                }
+                calls::unlock(ino, LockOwner(handle.0), start, start + 4)
             }
             _ => {
                 self.open.remove(at);
@@ -660,13 +610,7 @@ fn pick(known: &[Ino], random: &mut impl Rng) -> Ino {
 }
 
 const fn list(ino: Ino) -> Call {
-    Call::ReadDir {
-        ino,
-        handle: Handle(0),
-        cookie: Cookie::START,
-        limit: 1000,
-        plus: false,
-    }
+    calls::read_dir(ino, Cookie::START, 1000)
 }
 
 fn name(random: &mut impl Rng) -> Vec<u8> {
@@ -725,10 +669,5 @@ fn lock(random: &mut impl Rng) -> LockRange {
     } else {
         LockKind::Exclusive
     };
-    LockRange {
-        start,
-        end,
-        kind,
-        pid: 1,
-    }
+    calls::range(start, end, kind)
 }

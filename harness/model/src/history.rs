@@ -13,6 +13,8 @@ use polyfs_schema::place::{Ino, Place, Salt};
 use polyfs_schema::vfs::{AllocateMode, Call, Handle, LockOwner, Outcome, Reply};
 use serde::{Deserialize, Serialize};
 
+use crate::calls;
+
 /// One mount of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId(pub u32);
@@ -196,11 +198,7 @@ impl History {
         self.events.push(Event {
             kind: Kind::Lost,
             client,
-            call: Call::Sync {
-                ino,
-                handle: None,
-                data_only: true,
-            },
+            call: calls::fdatasync(ino, None),
             invoked: since.unwrap_or(self.steps - 1),
             ended: Some((self.steps, Ok(Reply::Done))),
         });
@@ -324,15 +322,7 @@ impl History {
         }
         for (ino, owner) in locked {
             let (start, end) = (0, u64::MAX);
-            self.invoke(
-                client,
-                Call::Unlock {
-                    ino,
-                    owner,
-                    start,
-                    end,
-                },
-            );
+            self.invoke(client, calls::unlock(ino, owner, start, end));
         }
     }
 

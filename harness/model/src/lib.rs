@@ -6,6 +6,7 @@
 
 pub mod availability;
 pub mod burst;
+pub mod calls;
 mod content;
 pub mod deferred;
 pub mod failure;

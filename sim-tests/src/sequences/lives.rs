@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use polyfs_access::Access;
 use polyfs_driver::ClientHandle;
+use polyfs_model::calls;
 use polyfs_model::history::History;
 use polyfs_model::reference::Tree;
 use polyfs_net::Runtime as _;
@@ -206,13 +207,11 @@ async fn work_on(user: &User<SimRuntime>, root: Ino) {
         flags: TO_WRITE,
     };
     if let Ok(Reply::Created(attr, handle)) = user.change(create).await {
-        let write = Call::Write {
-            ino: attr.ino,
-            handle,
-            offset: Some(0),
-            data: bytes(AFTER, 0, LARGE_BYTES).into(),
-            mapped: false,
-        };
+        let write = calls::write(
+            (attr.ino, handle),
+            Some(0),
+            bytes(AFTER, 0, LARGE_BYTES).into(),
+        );
         user.change(write).await.ok();
     }
 }

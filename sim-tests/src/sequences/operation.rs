@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_model::calls;
 use polyfs_model::history::ClientId;
 use polyfs_model::reference::Tree;
 use polyfs_schema::attr::{FileKind, Name, NewInode, SetAttr};
@@ -213,33 +214,25 @@ impl Stage {
                     mode: Some(0o700),
                     ..SetAttr::default()
                 };
-                Call::SetAttr {
-                    ino: self.known(what)?.0,
-                    set,
-                    size: None,
-                    handle: None,
-                }
+                calls::set_attr(self.known(what)?.0, set)
             }
-            Write(file, offset, len) => Call::Write {
-                ino: self.known(file)?.0,
-                handle,
-                offset: Some(offset),
-                data: bytes(number, offset, len).into(),
-                mapped: false,
-            },
+            Write(file, offset, len) => calls::write(
+                (self.known(file)?.0, handle),
+                Some(offset),
+                bytes(number, offset, len).into(),
+            ),
             Truncate(file, size) => Call::SetAttr {
                 ino: self.known(file)?.0,
                 set: SetAttr::default(),
                 size: Some(size),
                 handle: Some(handle),
             },
-            Punch(file, offset, len) => Call::Allocate {
-                ino: self.known(file)?.0,
-                handle,
+            Punch(file, offset, len) => calls::allocate(
+                (self.known(file)?.0, handle),
                 offset,
                 len,
-                mode: AllocateMode::Punch,
-            },
+                AllocateMode::Punch,
+            ),
         };
         Some(call)
     }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_access::Access;
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as driver, ClientHandle};
 use polyfs_model::availability::{Failure, Kind, Record, Worker};
+use polyfs_model::calls;
 use polyfs_net::Runtime;
 use polyfs_runtime_sim::SimRuntime;
-use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_BYTES_MAX};
 use polyfs_schema::place::Ino;
@@ -26,12 +26,7 @@ const COLD_BLOCKS: u8 = 8;
 /// The file of large writes grows to so many blocks.
 const LARGE_BLOCKS: u64 = 32;
 const HOLDER: LockOwner = LockOwner(1);
-const WHOLE_FILE: LockRange = LockRange {
-    start: 0,
-    end: u64::MAX,
-    kind: LockKind::Exclusive,
-    pid: 1,
-};
+const WHOLE_FILE: LockRange = calls::range(0, u64::MAX, LockKind::Exclusive);
 
 #[derive(Clone, Copy)]
 struct File {
@@ -41,29 +36,15 @@ struct File {
 
 impl File {
     fn write(self, offset: u64, data: Vec<u8>) -> Call {
-        Call::Write {
-            ino: self.ino,
-            handle: self.handle,
-            offset: Some(offset),
-            data: data.into(),
-            mapped: false,
-        }
+        calls::write((self.ino, self.handle), Some(offset), data.into())
     }
 
     fn fsync(self) -> Call {
-        Call::Sync {
-            ino: self.ino,
-            handle: Some(self.handle),
-            data_only: false,
-        }
+        calls::fsync(self.ino, Some(self.handle))
     }
 
     fn release(self) -> Call {
-        Call::Release {
-            ino: self.ino,
-            handle: self.handle,
-            owner: None,
-        }
+        calls::release((self.ino, self.handle))
     }
 
     fn of(reply: Reply) -> Self {
@@ -76,14 +57,7 @@ impl File {
 }
 
 fn create(dir: Ino, name: String) -> Call {
-    let new = NewInode {
-        kind: FileKind::Regular,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    };
+    let new = calls::new_inode(FileKind::Regular, 0o644);
     Call::Create {
         dir,
         name: name.into(),
@@ -147,12 +121,11 @@ async fn read_cold(
 ) -> Result<(), FsError> {
     let block = round.to_le_bytes()[0] % COLD_BLOCKS;
     let bytes = [PAGE_BYTES, LARGE_BYTES][usize::from(block % 2)];
-    let read = Call::Read {
-        ino: file.ino,
-        handle: file.handle,
-        offset: u64::from(block) * LARGE_BYTES as u64,
-        size: bytes.try_into().expect("a read is small"),
-    };
+    let read = calls::read(
+        (file.ino, file.handle),
+        u64::from(block) * LARGE_BYTES as u64,
+        bytes.try_into().expect("a read is small"),
+    );
     if recorded(client, record, worker, read).await? != Reply::Data(vec![block; bytes].into()) {
         record.fail(worker, Failure::WrongData);
     }
@@ -206,12 +179,7 @@ impl Mount {
         must(written.fsync()).await;
         must(written.release()).await;
         let cold = open_cold(&client, written.ino).await;
-        let lock = Call::SetLock {
-            ino: locked.ino,
-            owner: HOLDER,
-            lock: WHOLE_FILE,
-            wait: false,
-        };
+        let lock = calls::set_lock(locked.ino, HOLDER, WHOLE_FILE, false);
         must(lock).await;
         Self {
             number,

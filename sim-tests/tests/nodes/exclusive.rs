@@ -6,13 +6,13 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join;
 use polyfs_access::{Access, snapshot, volume};
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, OpenClientError};
 use polyfs_master::entry::Role;
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{FileKind, NewInode};
@@ -21,7 +21,7 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
-use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, OpenFlags, Reply};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
 
 use crate::nodes::support::cluster::{Cluster, name};
@@ -137,11 +137,7 @@ impl Writer {
             panic!("{host} cannot create its log")
         };
         // With deferred metadata, an outage would otherwise discard the directory and the log.
-        let sync = Call::Sync {
-            ino: attr.ino,
-            handle: Some(handle),
-            data_only: false,
-        };
+        let sync = calls::fsync(attr.ino, Some(handle));
         assert_eq!(mount.call(sync).await, Ok(Reply::Done));
         Self {
             mount,
@@ -163,20 +159,14 @@ impl Writer {
     async fn run(&self) {
         let ((ino, handle), mut step) = (self.log, 0);
         while !self.is_stopped.get() {
-            let write = Call::Write {
-                ino,
-                handle,
-                offset: Some((step * RECORD_BYTES) as u64),
-                data: vec![7; RECORD_BYTES].into(),
-                mapped: false,
-            };
+            let write = calls::write(
+                (ino, handle),
+                Some((step * RECORD_BYTES) as u64),
+                vec![7; RECORD_BYTES].into(),
+            );
             let is_written = self.succeeds(step, "write", write).await;
             step += 1;
-            let sync = Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            };
+            let sync = calls::fsync(ino, Some(handle));
             if step % 3 == 0 && is_written && self.succeeds(step, "fsync", sync).await {
                 self.synced_bytes.set(step * RECORD_BYTES);
             }
@@ -190,14 +180,7 @@ impl Writer {
 }
 
 fn inode(kind: FileKind) -> NewInode {
-    NewInode {
-        kind,
-        mode: 0o755,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    }
+    calls::new_inode(kind, 0o755)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -377,12 +360,7 @@ fn names_locks_and_a_takeover_work_without_two_of_twelve_machines() {
             dir: first.root,
             name: "locked".into(),
         };
-        let lock = LockRange {
-            start: 0,
-            end: u64::MAX,
-            kind: LockKind::Exclusive,
-            pid: 1,
-        };
+        let lock = calls::range(0, u64::MAX, LockKind::Exclusive);
         for (mount, error) in [(&first, None), (&second, Some(FsError::WouldBlock))] {
             let Ok(Reply::Attr(attr)) = mount.call(lookup.clone()).await else {
                 panic!("the file exists")
@@ -390,12 +368,7 @@ fn names_locks_and_a_takeover_work_without_two_of_twelve_machines() {
             let (ino, flags) = (attr.ino, read_write());
             let opened = mount.call(Call::Open { ino, flags }).await;
             opened.expect("the file exists");
-            let call = Call::SetLock {
-                ino,
-                owner: LockOwner(1),
-                lock,
-                wait: false,
-            };
+            let call = calls::set_lock(ino, LockOwner(1), lock, false);
             assert_eq!(mount.call(call).await.err(), error);
         }
 

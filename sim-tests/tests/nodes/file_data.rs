@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join;
 use polyfs_memory_disk::Rng;
+use polyfs_model::calls;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{
@@ -54,13 +55,7 @@ async fn create(mount: &Mount, name: &str, content: &[u8]) -> File {
 async fn write(mount: &Mount, (ino, handle): File, offset: usize, data: &[u8]) {
     let (offset, data) = (Some(offset as u64), Bytes::copy_from_slice(data));
     mount
-        .call(Call::Write {
-            ino,
-            handle,
-            offset,
-            data,
-            mapped: false,
-        })
+        .call(calls::write((ino, handle), offset, data))
         .await
         .expect("the write succeeds");
 }
@@ -71,13 +66,7 @@ async fn copy(mount: &Mount, from: File, (ino, handle): File) -> Outcome {
         handle: from.1,
         offset: 0,
     });
-    let call = Call::Allocate {
-        ino,
-        handle,
-        offset: 0,
-        len: 1 << 30,
-        mode: AllocateMode::Extend,
-    };
+    let call = calls::allocate((ino, handle), 0, 1 << 30, AllocateMode::Extend);
     let (done, outcome) = oneshot::channel();
     mount.client.call_with(
         CallContext {

@@ -6,6 +6,7 @@ use polyfs_access::{Access, volume};
 use polyfs_client::port::{Input, MessageId, Output};
 use polyfs_client::{Client, ClientConfig};
 use polyfs_master::entry::Entry;
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_net::frame::PREFIX_BYTES;
 use polyfs_net::wire::Message;
@@ -353,11 +354,7 @@ fn deleted_files_are_kept_only_for_mounts_of_their_volume() {
             time::sleep(SETTLING).await;
             assert_eq!(orphans().len(), 1, "an open file was freed");
             reader
-                .call(Call::Release {
-                    ino,
-                    handle,
-                    owner: None,
-                })
+                .call(calls::release((ino, handle)))
                 .await
                 .expect("it closes");
             time::sleep(SETTLING).await;

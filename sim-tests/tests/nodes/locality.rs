@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_access::volume::policy;
 use polyfs_client::ClientConfig;
+use polyfs_model::calls;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Reply};
 use polyfs_schema::volume::{Setting, VolumeOptions};
@@ -54,19 +55,9 @@ impl Writer {
 
     async fn commit(&self) -> Duration {
         let (ino, handle, data, began) = (self.ino, self.handle, Bytes::from(PAGE), Instant::now());
-        let write = Call::Write {
-            ino,
-            handle,
-            offset: Some(0),
-            data,
-            mapped: false,
-        };
+        let write = calls::write((ino, handle), Some(0), data);
         self.mount.call(write).await.expect("write succeeds");
-        let sync = Call::Sync {
-            ino,
-            handle: Some(handle),
-            data_only: true,
-        };
+        let sync = calls::fdatasync(ino, Some(handle));
         self.mount.call(sync).await.expect("fdatasync succeeds");
         began.elapsed()
     }
@@ -75,12 +66,7 @@ impl Writer {
         let (ino, handle, began) = (self.ino, self.handle, Instant::now());
         let read = self
             .mount
-            .call(Call::Read {
-                ino,
-                handle,
-                offset,
-                size: 4096,
-            })
+            .call(calls::read((ino, handle), offset, 4096))
             .await;
         assert!(matches!(read, Ok(Reply::Data(data)) if data == PAGE));
         began.elapsed()

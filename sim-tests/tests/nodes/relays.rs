@@ -8,6 +8,7 @@ use polyfs_access::Access;
 use polyfs_access::status::look;
 use polyfs_access::tolerance::{Depth, assess};
 use polyfs_client::ClientConfig;
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_net::runtime::{FrameReceiver as _, FrameSender as _, Net as _, Runtime as _};
 use polyfs_net::wire::{Dialler, Hello, Message, WIRE_VERSION};
@@ -29,12 +30,7 @@ use crate::nodes::support::{each, once, sample, time};
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Longer than a session.
 const FAULT_TIME: Duration = Duration::from_secs(15);
-const WHOLE_FILE: LockRange = LockRange {
-    start: 0,
-    end: u64::MAX,
-    kind: LockKind::Exclusive,
-    pid: 1,
-};
+const WHOLE_FILE: LockRange = calls::range(0, u64::MAX, LockKind::Exclusive);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -126,12 +122,7 @@ async fn lock(mount: &Mount, name: String) -> Ino {
         .call(Call::Open { ino, flags })
         .await
         .expect("the file exists");
-    let call = Call::SetLock {
-        ino,
-        owner: LockOwner(1),
-        lock: WHOLE_FILE,
-        wait: false,
-    };
+    let call = calls::set_lock(ino, LockOwner(1), WHOLE_FILE, false);
     mount.call(call).await.expect("nobody else holds it");
     ino
 }

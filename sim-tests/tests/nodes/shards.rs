@@ -6,6 +6,7 @@ use bytes::Bytes;
 use polyfs_access::Access;
 use polyfs_access::shard::ShardClient;
 use polyfs_access::volume;
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_region::sealed;
 use polyfs_runtime_sim::SimRuntime;
@@ -235,12 +236,7 @@ impl SealedFile {
 
     /// Reads a range and checks its bytes.
     async fn read(&self, offset: u32, size: u32) -> Result<(), FsError> {
-        let call = Call::Read {
-            ino: self.ino,
-            handle: self.handle,
-            offset: offset.into(),
-            size,
-        };
+        let call = calls::read((self.ino, self.handle), offset.into(), size);
         let expected = Bytes::copy_from_slice(&self.content[offset as usize..][..size as usize]);
         assert!(
             self.mount.call(call).await? == Reply::Data(expected),
@@ -282,17 +278,10 @@ fn only_released_shards_are_collected() {
             Vec::from_iter(shards.iter().map(|it| it.0)),
             "wrong shards remain"
         );
-        let release = Call::Release {
-            ino: file.ino,
-            handle: file.handle,
-            owner: None,
-        };
+        let release = calls::release((file.ino, file.handle));
         file.mount.call(release).await.unwrap();
         file.mount
-            .call(Call::Unlink {
-                dir: file.mount.root,
-                name: "file".into(),
-            })
+            .call(calls::unlink(file.mount.root, "file"))
             .await
             .unwrap();
         sleep(SECOND * 30).await;
@@ -358,20 +347,10 @@ fn a_write_invalidates_the_cached_layout() {
         let (mut file, _) = SealedFile::new(7).await;
         let (ino, handle) = (file.ino, file.handle);
         file.content[200_000..200_003].copy_from_slice(b"new");
-        let write = Call::Write {
-            ino,
-            handle,
-            offset: Some(200_000),
-            data: "new".into(),
-            mapped: false,
-        };
+        let write = calls::write((ino, handle), Some(200_000), "new".into());
         file.mount.call(write).await.unwrap();
         file.mount
-            .call(Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            })
+            .call(calls::fsync(ino, Some(handle)))
             .await
             .unwrap();
         for _ in 0..2 {

@@ -7,6 +7,7 @@ use futures::channel::oneshot;
 use polyfs_access::{Access, snapshot, volume};
 use polyfs_client::snapshot_numbers::{DIRECTORY, era_of};
 use polyfs_driver::SnapshotDir;
+use polyfs_model::calls;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
@@ -53,13 +54,7 @@ impl Browser {
     }
 
     async fn names(&self) -> Result<Vec<Vec<u8>>, FsError> {
-        let call = Call::ReadDir {
-            ino: DIRECTORY,
-            handle: Handle(0),
-            cookie: Cookie::DOT_DOT,
-            limit: 100,
-            plus: false,
-        };
+        let call = calls::read_dir(DIRECTORY, Cookie::DOT_DOT, 100);
         match self.call(None, call).await? {
             Reply::Entries(all) => Ok(all.into_iter().map(|it| it.name).collect()),
             other => panic!("readdir: {other:?}"),
@@ -89,12 +84,7 @@ impl Browser {
     }
 
     async fn first_byte(&self, (era, ino): (Era, Ino)) -> Result<u8, FsError> {
-        let call = Call::Read {
-            ino,
-            handle: Handle(0),
-            offset: 0,
-            size: PAGE,
-        };
+        let call = calls::read((ino, Handle(0)), 0, PAGE);
         match self.call(Some(era), call).await? {
             Reply::Data(bytes) => Ok(bytes[0]),
             other => panic!("read: {other:?}"),

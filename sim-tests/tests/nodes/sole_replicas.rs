@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use polyfs_access::{fsck, scrub, volume};
 use polyfs_master::entry::Entry;
+use polyfs_model::calls;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::pool::{Policy, Replicas};
@@ -77,14 +78,7 @@ async fn assert_unreadable(cluster: &Cluster, file: &str) {
         panic!("open fails")
     };
     let (offset, size, began) = (0, 1 << 20, time::Instant::now());
-    let read = mount
-        .call(Call::Read {
-            ino,
-            handle,
-            offset,
-            size,
-        })
-        .await;
+    let read = mount.call(calls::read((ino, handle), offset, size)).await;
     assert_eq!(read.err(), Some(FsError::Io));
     assert!(
         began.elapsed() < Duration::from_secs(3),

@@ -9,10 +9,11 @@ use polyfs_client::ClientConfig;
 use polyfs_client::stale::Staleness;
 use polyfs_driver::{StaleVolume, open_stale};
 use polyfs_master::entry::Entry;
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire;
-use polyfs_schema::attr::{Attr, SetAttr};
+use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::pool::{Policy, Replicas};
@@ -93,27 +94,14 @@ pub(super) async fn read(mount: &Mount, name: &str) -> Result<Vec<u8>, FsError> 
         panic!("open returns a handle")
     };
     let (offset, size) = (0, 4 << 20);
-    match mount
-        .call(Call::Read {
-            ino,
-            handle,
-            offset,
-            size,
-        })
-        .await?
-    {
+    match mount.call(calls::read((ino, handle), offset, size)).await? {
         Reply::Data(bytes) => Ok(bytes.into()),
         other => panic!("read: {other:?}"),
     }
 }
 
 async fn truncate(mount: &Mount, name: &str, size: u64) {
-    let call = Call::SetAttr {
-        ino: look_up(mount, name).await.expect("it exists").ino,
-        set: SetAttr::default(),
-        size: Some(size),
-        handle: None,
-    };
+    let call = calls::truncate(look_up(mount, name).await.expect("it exists").ino, size);
     mount.call(call).await.expect("it is truncated");
 }
 
@@ -140,13 +128,7 @@ async fn fill(mount: &Mount) -> Files {
     let Ok(Reply::Opened(handle)) = mount.call(Call::Open { ino, flags }).await else {
         panic!("open returns a handle")
     };
-    let allocate = Call::Allocate {
-        ino,
-        handle,
-        offset: 0,
-        len: 1_100_000,
-        mode: AllocateMode::Extend,
-    };
+    let allocate = calls::allocate((ino, handle), 0, 1_100_000, AllocateMode::Extend);
     mount.call(allocate).await.expect("there is space");
     files
 }

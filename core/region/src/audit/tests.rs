@@ -4,8 +4,6 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-use polyfs_schema::attr::NewInode;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::Kv as _;
 use polyfs_schema::place::{Bucket, Cookie, NameHash, Place, Places, Salt};
@@ -14,6 +12,7 @@ use polyfs_schema::time::Timestamp;
 use super::*;
 use crate::mem::MemKv;
 use crate::spill::Scratch;
+use crate::world::new_inode;
 use crate::{inode, write};
 
 const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
@@ -21,14 +20,7 @@ const SUB: Ino = Ino::new(Place::new(Bucket(2), 0), 1);
 const FILE: Ino = Ino::new(Place::new(Bucket(1), 5), 2);
 
 fn new(kind: FileKind, parent: Ino) -> Inode {
-    let new = NewInode {
-        kind,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    };
+    let new = new_inode(kind, 0o644);
     Inode::new(&new, Salt(3), parent, VolumeId(1), Timestamp::default())
 }
 

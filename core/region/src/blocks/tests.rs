@@ -7,8 +7,9 @@ use proptest::prelude::{Strategy as _, any};
 use super::*;
 use crate::clock::EntryContext;
 use crate::mem::MemKv;
+use crate::world::new_inode;
 use crate::{content, inode};
-use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, Fence, VolumeId};
 use polyfs_schema::place::{Places, Salt};
@@ -18,14 +19,7 @@ use polyfs_schema::time::Timestamp;
 const FILE: Ino = Ino(7);
 
 fn file() -> (MemKv, Inode) {
-    let new = NewInode {
-        kind: FileKind::Regular,
-        mode: 0,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: bytes::Bytes::new(),
-    };
+    let new = new_inode(FileKind::Regular, 0);
     (
         MemKv::default(),
         Inode::new(&new, Salt(0), Ino(1), VolumeId(1), Timestamp::default()),

@@ -3,9 +3,8 @@
 use alloc::vec;
 
 use bytes::Bytes;
-use polyfs_schema::command::Descriptor;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{Epoch, VolumeId};
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::{Answer, ChunkRead, DataQuery, DataReply, Refusal, Space};
 use polyfs_schema::snapshot::{SnapshotList, VolumeEra};
@@ -14,6 +13,7 @@ use polyfs_schema::time::Timestamp;
 use super::*;
 use crate::data_result::DataFound;
 use crate::mem::MemKv;
+use crate::world::empty_region;
 use crate::{data, old_pages, query};
 
 const CHUNK: ChunkName = ChunkName {
@@ -25,13 +25,7 @@ const FENCE: Fence = Fence(3);
 const DONE: Answer = Answer::Data(Ok(DataReply::Done));
 
 fn region(level: Level) -> MemKv {
-    let mut state = MemKv::default();
-    let descriptor = Descriptor {
-        space: Space::Data,
-        places: Places::ALL,
-        epoch: Epoch(1),
-    };
-    crate::bootstrap(&mut state, &descriptor, None).unwrap();
+    let mut state = empty_region(Space::Data);
     record::raise_level(&mut state, level).unwrap();
     state
 }

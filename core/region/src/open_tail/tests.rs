@@ -1,9 +1,7 @@
 //! What a data region reports as the end of an open tail.
 
 use bytes::Bytes;
-use polyfs_schema::command::Descriptor;
-use polyfs_schema::ids::{Epoch, Fence};
-use polyfs_schema::place::Places;
+use polyfs_schema::ids::Fence;
 use polyfs_schema::request::{Answer, DataOp, DataQuery, DataReply, Refusal, Space};
 use polyfs_schema::time::Timestamp;
 
@@ -11,6 +9,7 @@ use super::*;
 use crate::data;
 use crate::mem::MemKv;
 use crate::query::{self, DataFound};
+use crate::world::empty_region;
 
 const CHUNK: ChunkName = ChunkName {
     ino: Ino(7),
@@ -20,14 +19,7 @@ const CHUNK: ChunkName = ChunkName {
 const DONE: Answer = Answer::Data(Ok(DataReply::Done));
 
 fn region() -> MemKv {
-    let descriptor = Descriptor {
-        space: Space::Data,
-        places: Places::ALL,
-        epoch: Epoch(1),
-    };
-    let mut state = MemKv::default();
-    crate::bootstrap(&mut state, &descriptor, None).unwrap();
-    state
+    empty_region(Space::Data)
 }
 
 const fn opening(change: u64) -> OpenTail {

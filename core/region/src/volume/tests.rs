@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_master::volume::Sweep;
-use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, Fence, Renewal, SessionId, VolumeId};
@@ -21,6 +21,7 @@ use polyfs_schema::volume::{Usage, VolumeOptions};
 
 use crate::mem::MemKv;
 use crate::usage::{growth, inode_usage};
+use crate::world::new_inode;
 use crate::{self as region, audit, garbage, txn};
 
 const SPLIT: VolumeId = VolumeId(2);
@@ -41,14 +42,7 @@ fn command(op: MetaOp) -> Command {
 }
 
 fn make(volume: VolumeId, name: &str) -> MetaOp {
-    let new = NewInode {
-        kind: FileKind::Regular,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    };
+    let new = new_inode(FileKind::Regular, 0o644);
     MetaOp::Make {
         dir: volume.root(),
         salt: SALT,

@@ -8,6 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::erasure::{ErasureOp, ShardId};
 use polyfs_schema::ids::{Epoch, Fence, GroupId, Renewal, SessionId, VolumeId};
@@ -48,6 +49,30 @@ impl Content {
     }
 }
 
+/// An empty region that holds every place.
+pub(crate) fn empty_region(space: Space) -> MemKv {
+    let descriptor = Descriptor {
+        space,
+        places: Places::ALL,
+        epoch: Epoch(1),
+    };
+    let mut state = MemKv::default();
+    region::bootstrap(&mut state, &descriptor, None).unwrap();
+    state
+}
+
+/// An inode that root owns.
+pub(crate) const fn new_inode(kind: FileKind, mode: u16) -> NewInode {
+    NewInode {
+        kind,
+        mode,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    }
+}
+
 /// A chunk of one file.
 pub(crate) const fn name(number: u64) -> ChunkName {
     ChunkName {
@@ -74,13 +99,7 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(level: Level) -> Self {
-        let mut state = MemKv::default();
-        let descriptor = Descriptor {
-            space: Space::Data,
-            places: Places::ALL,
-            epoch: Epoch(1),
-        };
-        region::bootstrap(&mut state, &descriptor, None).unwrap();
+        let mut state = empty_region(Space::Data);
         region::raise_level(&mut state, level).unwrap();
         Self {
             regions: vec![state],

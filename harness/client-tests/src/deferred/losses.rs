@@ -235,12 +235,7 @@ fn close_release_and_unlock_leave_the_report_to_a_later_open() {
         let (start, end) = (0, 9);
         for call in [
             Call::Flush { ino, handle, owner },
-            Call::Unlock {
-                ino,
-                owner,
-                start,
-                end,
-            },
+            calls::unlock(ino, owner, start, end),
             Call::Release {
                 ino,
                 handle,

@@ -17,7 +17,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::RequestBody;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{
-    Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode, Reply, XattrMode,
+    Call, Handle, LockKind, LockOwner, OpenFlags, Outcome, RenameMode, Reply, XattrMode,
 };
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
@@ -96,13 +96,7 @@ fn append(cluster: &mut Cluster, file: File, size: usize) -> Outcome {
 }
 
 fn close(cluster: &mut Cluster, (ino, handle): File) {
-    cluster
-        .call(Call::Flush {
-            ino,
-            handle,
-            owner: OWNER,
-        })
-        .unwrap();
+    cluster.call(calls::flush((ino, handle), OWNER)).unwrap();
     cluster.call(calls::release((ino, handle))).unwrap();
 }
 
@@ -346,44 +340,16 @@ fn every_durability_point_commits_the_whole_queue() {
             ..OpenFlags::READ_WRITE
         },
     );
-    let lock = LockRange {
-        start: 0,
-        end: 9,
-        kind: LockKind::Exclusive,
-        pid: 1,
-    };
+    let lock = calls::range(0, 9, LockKind::Exclusive);
     for call in [
-        Call::Sync {
-            ino,
-            handle: Some(handle),
-            data_only: true,
-        },
+        calls::fdatasync(ino, Some(handle)),
         calls::fsync(ROOT, None),
         Call::SYNC_MOUNT,
         calls::write((ino, handle), Some(0), "x".into()),
-        Call::SetLock {
-            ino,
-            owner: OWNER,
-            lock,
-            wait: false,
-        },
-        Call::Unlock {
-            ino,
-            owner: OWNER,
-            start: 0,
-            end: 0,
-        },
-        Call::Flush {
-            ino,
-            handle,
-            owner: OWNER,
-        },
-        Call::SetAttr {
-            ino,
-            set: SetAttr::default(),
-            size: Some(0),
-            handle: None,
-        },
+        calls::set_lock(ino, OWNER, lock, false),
+        calls::unlock(ino, OWNER, 0, 0),
+        calls::flush((ino, handle), OWNER),
+        calls::truncate(ino, 0),
     ] {
         // SQLite commits by removing its journal.
         put(&mut cluster, dir, "journal", 9000);
@@ -455,17 +421,12 @@ fn an_exclusive_writer_keeps_its_locks_only_with_its_deferred_changes() {
         cluster.clients[0].set_level(Level(8));
         cluster.pass_millis(3000);
         let database = create(&mut cluster, dir, "database", OpenFlags::READ_WRITE);
-        let lock = Call::SetLock {
-            ino: database.0,
-            owner: OWNER,
-            lock: LockRange {
-                start: 0,
-                end: 9,
-                kind: LockKind::Exclusive,
-                pid: 1,
-            },
-            wait: false,
-        };
+        let lock = calls::set_lock(
+            database.0,
+            OWNER,
+            calls::range(0, 9, LockKind::Exclusive),
+            false,
+        );
         cluster.call(lock.clone()).unwrap();
         put(&mut cluster, dir, "journal", 9000);
         if is_lost {

@@ -7,11 +7,11 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{Answer, LeaseDone, MetaQuery, MetaReply, RequestBody};
-use polyfs_schema::vfs::{Call, DirEntry, Handle, Reply};
+use polyfs_schema::vfs::{Call, DirEntry, Reply};
 
 use super::replicas::sent_reads;
 use super::{READER, ROUND_TRIP, WRITER, close, create, open, read, sent_by_reader, start, write};
-use crate::calls::new_inode;
+use crate::calls::{self, new_inode};
 use crate::cluster::{Cluster, FOLLOWER, Packet, ROOT};
 
 /// The writer's leases end within this time.
@@ -197,13 +197,7 @@ fn a_file_that_another_mount_writes_is_skipped() {
 /// The reader lists the root directory, and receives these entries instead of the true ones.
 fn forge_listing(cluster: &mut Cluster, mut entries: Vec<DirEntry>) {
     cluster.network.hold(Packet::is_response);
-    let list = Call::ReadDir {
-        ino: ROOT,
-        handle: Handle(0),
-        cookie: Cookie::DOT_DOT,
-        limit: 10_000,
-        plus: false,
-    };
+    let list = calls::read_dir(ROOT, Cookie::DOT_DOT, 10_000);
     let call = cluster.start_on(READER, list);
     cluster.pass(ROUND_TRIP);
     let Some(Input::Answer {

@@ -255,13 +255,7 @@ fn step(net: &mut Cluster, rng: &mut Rng, model: &mut Vec<u8>, ino: Ino, handles
                 AllocateMode::ZeroKeepSize,
             ];
             let mode = modes[rng.below(5)];
-            let call = Call::Allocate {
-                ino,
-                handle,
-                offset,
-                len,
-                mode,
-            };
+            let call = calls::allocate((ino, handle), offset, len, mode);
             assert_eq!(net.call_on(client, call), Ok(Reply::Done));
             if matches!(mode, AllocateMode::Extend | AllocateMode::Zero) {
                 model.resize(model.len().max(end), 0);

@@ -7,7 +7,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{CALL_DEADLINE, LEASE_TERM};
 use polyfs_schema::place::Cookie;
-use polyfs_schema::vfs::{Call, Handle, RenameMode, Reply};
+use polyfs_schema::vfs::{Call, RenameMode, Reply};
 
 use super::script::{
     BOTH, SECOND, as_rival, create, end, lose_lease, open, start_sync, sync, with_content,
@@ -145,13 +145,7 @@ fn a_slow_listing_is_not_resent_to_the_same_node_soon() {
     net.call(Call::GetAttr { ino: ROOT }).unwrap();
     net.pass(SECOND);
     net.faults.dead = net.region(META).node;
-    let list = Call::ReadDir {
-        ino: ROOT,
-        handle: Handle(0),
-        cookie: Cookie::DOT_DOT,
-        limit: 9,
-        plus: true,
-    };
+    let list = calls::read_dir_plus(ROOT, Cookie::DOT_DOT, 9);
     let listed = net.start(list);
     net.pass(SECOND * 19 / 10);
     assert_eq!(net.trace.dropped.len(), 1);

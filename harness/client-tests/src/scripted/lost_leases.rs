@@ -87,13 +87,7 @@ fn dirty_data_reacquires_the_exclusive_lease() {
 #[test]
 fn a_partly_applied_call_is_not_repeated_over_other_writes() {
     let (mut net, file) = with_content(1, 20, &[1; 9000]);
-    let zero = Call::Allocate {
-        ino: file.0,
-        handle: file.1,
-        offset: 0,
-        len: 4096,
-        mode: AllocateMode::Zero,
-    };
+    let zero = calls::allocate(file, 0, 4096, AllocateMode::Zero);
     let id = net.start(zero);
     let begun = |net: &Cluster| net.chunk()[0] == 0;
     assert!(net.run_until(SECOND, begun));

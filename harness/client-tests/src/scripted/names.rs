@@ -10,7 +10,7 @@ use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::{Cookie, Ino, PLACES, Place};
 use polyfs_schema::records::key::Kind;
 use polyfs_schema::request::Space;
-use polyfs_schema::vfs::{Call, DirEntry, Handle, LockKind, RenameMode, Reply};
+use polyfs_schema::vfs::{Call, DirEntry, LockKind, RenameMode, Reply};
 
 use super::script::{A, SECOND, all_succeed, with_file};
 use crate::calls::{self, attr, make};
@@ -20,13 +20,7 @@ fn list(net: &mut Cluster, ino: Ino, limit: u32) -> Vec<DirEntry> {
     let mut all: Vec<DirEntry> = Vec::new();
     loop {
         let cookie = all.last().map_or(Cookie::START, |entry| entry.cookie);
-        let call = Call::ReadDir {
-            ino,
-            handle: Handle(0),
-            cookie,
-            limit,
-            plus: false,
-        };
+        let call = calls::read_dir(ino, cookie, limit);
         let Ok(Reply::Entries(entries)) = net.call(call) else {
             panic!("no entries")
         };

@@ -1,10 +1,10 @@
 //! A pending truncation is completed before the file grows, and no earlier: its chunk may be lost.
 
 use polyfs_schema::limits::CHUNK_BYTES;
-use polyfs_schema::vfs::{AllocateMode, Call, Reply};
+use polyfs_schema::vfs::{AllocateMode, Reply};
 
 use super::script::{read, set_size, start_sync, sync, with_file, write};
-use crate::calls::File;
+use crate::calls::{self, File};
 use crate::cluster::Cluster;
 
 const SIZE: u64 = 9 * CHUNK_BYTES + 3;
@@ -43,13 +43,7 @@ fn only_an_allocation_that_grows_the_file_completes_it() {
         (AllocateMode::KeepSize, SIZE, CHUNK_BYTES, Some(SIZE)),
         (AllocateMode::Extend, SIZE - 1, 3, None),
     ] {
-        let call = Call::Allocate {
-            ino: file.0,
-            handle: file.1,
-            offset,
-            len,
-            mode,
-        };
+        let call = calls::allocate(file, offset, len, mode);
         assert_eq!(net.call(call), Ok(Reply::Done));
         assert_eq!(net.inode(file.0).cut, cut, "{mode:?}");
     }

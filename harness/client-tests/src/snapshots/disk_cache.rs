@@ -108,14 +108,7 @@ impl Fixture {
         let handle = open(&mut self.cluster, mount, Call::Open { ino, flags });
         let data = vec![byte; FILE_BYTES].into();
         self.call(mount, calls::write((ino, handle), Some(0), data));
-        self.call(
-            mount,
-            Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: true,
-            },
-        );
+        self.call(mount, calls::fdatasync(ino, Some(handle)));
         calls::release((ino, handle))
     }
 

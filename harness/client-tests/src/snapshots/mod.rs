@@ -19,9 +19,7 @@ use polyfs_schema::place::{Cookie, Ino, Place, Places};
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, RequestBody, Space};
 use polyfs_schema::snapshot::{Era, EraNotice, SnapshotEntry, SnapshotError, VolumeEra};
 use polyfs_schema::txn::TxnRequest;
-use polyfs_schema::vfs::{
-    Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, RenameMode, Reply,
-};
+use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, OpenFlags, RenameMode, Reply};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::calls::{self, new_inode};
@@ -184,14 +182,7 @@ fn start() -> (Cluster, Ino, Ino) {
 }
 
 fn rename(dir: Ino, to_dir: Ino) -> Call {
-    Call::Rename {
-        dir,
-        name: "f".into(),
-        to_dir,
-        to_name: "f".into(),
-        mode: RenameMode::Replace,
-        victim: None,
-    }
+    calls::rename((dir, "f"), (to_dir, "f"), RenameMode::Replace)
 }
 
 #[test]
@@ -445,16 +436,13 @@ fn a_snapshot_mount_caches_and_never_disturbs_the_volume() {
     let ino = make(&mut cluster, 0, a, "f", FileKind::Regular);
     write(&mut cluster, 0, ino, vec![1; 10]);
     let id = cluster.snapshot("s");
-    let lock = |owner| Call::SetLock {
-        ino,
-        owner: LockOwner(owner),
-        lock: LockRange {
-            start: 0,
-            end: 9,
-            kind: LockKind::Exclusive,
-            pid: 1,
-        },
-        wait: false,
+    let lock = |owner| {
+        calls::set_lock(
+            ino,
+            LockOwner(owner),
+            calls::range(0, 9, LockKind::Exclusive),
+            false,
+        )
     };
     cluster.call(lock(1)).unwrap();
     let reader = cluster.mount(Some("s"));

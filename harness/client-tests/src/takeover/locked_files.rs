@@ -5,7 +5,7 @@ use polyfs_schema::request::{MetaOp, RequestBody};
 use polyfs_schema::vfs::{Call, LockKind, LockOwner};
 
 use super::{Absence, Bed, OTHER, lock, write};
-use crate::calls::{File, create, created, fsync, truncate};
+use crate::calls::{self, File, create, created, fsync, truncate};
 use crate::cluster::{Config, Packet, ROOT};
 
 const NEWEST: Level = Levels::BUILD.newest;
@@ -19,12 +19,7 @@ fn append(file: File) -> Vec<Call> {
 }
 
 fn take_and_release(file: File) -> Vec<Call> {
-    let unlock = Call::Unlock {
-        ino: file.0,
-        owner: LockOwner(1),
-        start: 0,
-        end: u64::MAX,
-    };
+    let unlock = calls::unlock(file.0, LockOwner(1), 0, u64::MAX);
     vec![lock(file, 1, LockKind::Exclusive), unlock]
 }
 

@@ -16,7 +16,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, LockKind, LockOwner, LockRange, Outcome, RenameMode};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, Outcome, RenameMode};
 
 use crate::calls::{self, File, attr, create, created, data, fsync, new_inode, release};
 use crate::cluster::{Cluster, Config, ROOT};
@@ -237,17 +237,12 @@ fn write(file: File, offset: Option<u64>, text: &str) -> Call {
 }
 
 const fn lock((ino, _): File, owner: u64, kind: LockKind) -> Call {
-    Call::SetLock {
+    calls::set_lock(
         ino,
-        owner: LockOwner(owner),
-        lock: LockRange {
-            start: 0,
-            end: u64::MAX,
-            kind,
-            pid: 1,
-        },
-        wait: false,
-    }
+        LockOwner(owner),
+        calls::range(0, u64::MAX, kind),
+        false,
+    )
 }
 
 fn rename(dir: Ino, from: &str, to: &str) -> Call {

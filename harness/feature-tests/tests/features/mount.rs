@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as driver, ClientHandle, OpenClientError};
+use polyfs_model::calls;
 use polyfs_runtime_sim::Machine;
 use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
 use polyfs_schema::error::FsError;
@@ -33,12 +34,7 @@ const PROBES: usize = 6;
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Half of the default timeout. Reading a volume with lost blocks takes less.
 const LOST_BLOCKS_MAX: Duration = Duration::from_secs(15);
-const WHOLE_FILE: LockRange = LockRange {
-    start: 0,
-    end: u64::MAX,
-    kind: LockKind::Exclusive,
-    pid: 1,
-};
+const WHOLE_FILE: LockRange = calls::range(0, u64::MAX, LockKind::Exclusive);
 /// Longer than any fault, and than the session of a crashed writer.
 const TAKEOVER_MAX: Duration = Duration::from_secs(60);
 pub(super) const READ_ONLY: OpenFlags = OpenFlags {
@@ -310,15 +306,7 @@ impl Mount {
     /// Waits for the exclusive lock on a whole file.
     pub(super) async fn lock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
         let (ino, lock, wait) = (file.ino, WHOLE_FILE, true);
-        (self
-            .call(Call::SetLock {
-                ino,
-                owner,
-                lock,
-                wait,
-            })
-            .await)
-            .map(drop)
+        (self.call(calls::set_lock(ino, owner, lock, wait)).await).map(drop)
     }
 
     /// Takes a shared lock on a whole file, without waiting for its holder.
@@ -328,12 +316,7 @@ impl Mount {
             ..WHOLE_FILE
         };
         let (ino, wait) = (file.ino, false);
-        let call = Call::SetLock {
-            ino,
-            owner,
-            lock,
-            wait,
-        };
+        let call = calls::set_lock(ino, owner, lock, wait);
         self.call(call).await.map(drop)
     }
 
@@ -346,15 +329,7 @@ impl Mount {
 
     pub(super) async fn unlock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
         let (ino, start, end) = (file.ino, 0, u64::MAX);
-        (self
-            .call(Call::Unlock {
-                ino,
-                owner,
-                start,
-                end,
-            })
-            .await)
-            .map(drop)
+        (self.call(calls::unlock(ino, owner, start, end)).await).map(drop)
     }
 
     pub(super) async fn create(&self, path: &str, id: FileId) -> Result<OpenFile, FsError> {
@@ -400,11 +375,7 @@ impl Mount {
     }
 
     pub(super) async fn fsync(&self, file: OpenFile) -> Result<(), FsError> {
-        let call = Call::Sync {
-            ino: file.ino,
-            handle: Some(file.handle),
-            data_only: false,
-        };
+        let call = calls::fsync(file.ino, Some(file.handle));
         self.call(call).await.map(drop)
     }
 
@@ -432,13 +403,7 @@ impl Mount {
         path: &str,
         edit: &Edit,
     ) -> Result<(), FsError> {
-        let write = |offset, data: &Bytes| Call::Write {
-            ino,
-            handle,
-            offset,
-            data: data.clone(),
-            mapped: false,
-        };
+        let write = |offset, data: &Bytes| calls::write((ino, handle), offset, data.clone());
         let call = match edit {
             Edit::Create(_) => return Ok(()),
             Edit::Write(offset, data) => write(Some(*offset as u64), data),
@@ -449,13 +414,12 @@ impl Mount {
                 return Ok(());
             }
             Edit::Append(data) => write(None, data),
-            Edit::Punch(range) => Call::Allocate {
-                ino,
-                handle,
-                offset: range.start as u64,
-                len: range.len() as u64,
-                mode: AllocateMode::Punch,
-            },
+            Edit::Punch(range) => calls::allocate(
+                (ino, handle),
+                range.start as u64,
+                range.len() as u64,
+                AllocateMode::Punch,
+            ),
             Edit::Truncate(size) => Call::SetAttr {
                 ino,
                 set: SetAttr::default(),
@@ -588,12 +552,11 @@ impl Mount {
     }
 
     pub(super) async fn read(&self, file: OpenFile, range: Range<usize>) -> Result<Bytes, FsError> {
-        let call = Call::Read {
-            ino: file.ino,
-            handle: file.handle,
-            offset: range.start as u64,
-            size: range.len().try_into().expect("a read is within a chunk"),
-        };
+        let call = calls::read(
+            (file.ino, file.handle),
+            range.start as u64,
+            range.len().try_into().expect("a read is within a chunk"),
+        );
         match self.call(call).await? {
             Reply::Data(bytes) if bytes.len() == range.len() => Ok(bytes),
             _ => panic!("short read: {range:?} of {:?}", file.ino),

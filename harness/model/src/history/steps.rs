@@ -15,6 +15,7 @@ use polyfs_schema::vfs::{Call, DirEntry, Handle, OpenFlags, Outcome, Reply};
 
 use super::Kind;
 use super::cuts::Layout;
+use crate::calls;
 
 /// One step of a call.
 pub(super) struct Step {
@@ -140,13 +141,7 @@ fn listing(dir: Ino, entries: &[DirEntry], is_all: bool, layout: &Layout<'_>) ->
 
 /// A step that asserts that a name existed, in the form of a listing.
 fn named(dir: Ino, name: &Name, ino: Ino, kind: FileKind) -> Step {
-    let call = Call::ReadDir {
-        ino: dir,
-        handle: Handle(0),
-        cookie: Cookie::START,
-        limit: 1,
-        plus: false,
-    };
+    let call = calls::read_dir(dir, Cookie::START, 1);
     let entry = DirEntry {
         cookie: Cookie::START,
         name: name.clone(),

@@ -5,7 +5,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
-use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
+use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::place::{Cookie, Ino, Salt};
@@ -16,6 +16,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::{Verdict, check};
+use crate::calls;
 use crate::history::{ClientId, Event, History, Kind};
 use crate::reference::Tree;
 
@@ -62,14 +63,7 @@ fn draw_call(random: &mut ChaCha8Rng) -> Call {
     let (name, to_name) = (name(), name());
     let ino = FILES[random.random_range(0..2)];
     let handle = Handle(1);
-    let new = |kind| NewInode {
-        kind,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    };
+    let new = |kind| calls::new_inode(kind, 0o644);
     match random.random_range(0..14) {
         0..3 => Call::Create {
             dir,
@@ -110,19 +104,12 @@ fn draw_call(random: &mut ChaCha8Rng) -> Call {
         10 => Call::GetAttr {
             ino: [ino, dir][random.random_range(0..2)],
         },
-        11 => Call::Write {
-            ino,
-            handle,
-            offset: Some(0),
-            data: Bytes::from_static([b"x", b"y"][random.random_range(0..2)]),
-            mapped: false,
-        },
-        12 => Call::Read {
-            ino,
-            handle,
-            offset: 0,
-            size: 10,
-        },
+        11 => calls::write(
+            (ino, handle),
+            Some(0),
+            Bytes::from_static([b"x", b"y"][random.random_range(0..2)]),
+        ),
+        12 => calls::read((ino, handle), 0, 10),
         _ if random.random() => Call::SetAttr {
             ino,
             set: SetAttr {

@@ -10,6 +10,7 @@ use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, DirEntry, Handle, OpenFlags, Reply};
 
 use super::cluster::{Cluster, Mount};
+use crate::calls;
 
 /// Nodes by their paths, such as `/a/b`. The root's path is empty.
 pub(super) type Tree = BTreeMap<String, Node>;
@@ -231,13 +232,7 @@ impl Files<'_> {
     }
 
     pub(super) async fn release(self, ino: Ino, handle: Handle) -> Result<(), FsError> {
-        self.call(Call::Release {
-            ino,
-            handle,
-            owner: None,
-        })
-        .await
-        .map(drop)
+        self.call(calls::release((ino, handle))).await.map(drop)
     }
 
     pub(super) async fn read(self, ino: Ino, handle: Handle) -> Result<Bytes, FsError> {
@@ -246,12 +241,7 @@ impl Files<'_> {
         let mut content = Vec::new();
         loop {
             let part = self
-                .data(Call::Read {
-                    ino,
-                    handle,
-                    offset: content.len() as u64,
-                    size: SIZE,
-                })
+                .data(calls::read((ino, handle), content.len() as u64, SIZE))
                 .await?;
             content.extend_from_slice(&part);
             if part.len() < SIZE as usize {

@@ -12,6 +12,7 @@ use super::image::{Files, Node, Tree};
 use super::ledger::Chain;
 use super::scenario::Scenario;
 use crate::burst::calls::{fsync, rename};
+use crate::calls;
 
 pub(super) async fn run(scenario: &Scenario<'_>) {
     let (cluster, mut mounts) = (scenario.cluster, BTreeMap::new());
@@ -222,20 +223,17 @@ impl<'a> Turn<'a> {
                 )
             });
             let call = match &edit {
-                Edit::Write(range, byte) => Call::Write {
-                    ino,
-                    handle,
-                    offset: Some(range.start as u64),
-                    data: vec![*byte; range.len()].into(),
-                    mapped: false,
-                },
-                Edit::Punch(range) => Call::Allocate {
-                    ino,
-                    handle,
-                    offset: range.start as u64,
-                    len: range.len() as u64,
-                    mode: AllocateMode::Punch,
-                },
+                Edit::Write(range, byte) => calls::write(
+                    (ino, handle),
+                    Some(range.start as u64),
+                    vec![*byte; range.len()].into(),
+                ),
+                Edit::Punch(range) => calls::allocate(
+                    (ino, handle),
+                    range.start as u64,
+                    range.len() as u64,
+                    AllocateMode::Punch,
+                ),
                 Edit::Truncate(size) => Call::SetAttr {
                     ino,
                     set: SetAttr::default(),
@@ -248,11 +246,7 @@ impl<'a> Turn<'a> {
                 0 => self.scenario.pause(900).await,
                 1..5 => drop(
                     self.files
-                        .call(Call::Flush {
-                            ino,
-                            handle,
-                            owner: LockOwner(1),
-                        })
+                        .call(calls::flush((ino, handle), LockOwner(1)))
                         .await?,
                 ),
                 _ => {}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use polyfs_model::calls;
 use polyfs_model::snapshots::{Cluster as _, Mount};
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::place::Ino;
@@ -107,15 +108,7 @@ impl<'a> Client<'a> {
                 found.len() as u64,
                 [777, 4096, 131_072, 600_001, 1 << 20][self.cluster.below(5)],
             );
-            match self
-                .call(Call::Read {
-                    ino,
-                    handle,
-                    offset,
-                    size,
-                })
-                .await
-            {
+            match self.call(calls::read((ino, handle), offset, size)).await {
                 Reply::Data(bytes) if !bytes.is_empty() => found.extend_from_slice(&bytes),
                 _ => break,
             }
@@ -128,12 +121,7 @@ impl<'a> Client<'a> {
             found.iter().zip(expected).position(|(a, b)| a != b),
             self.cluster.shared.story
         );
-        self.call(Call::Release {
-            ino,
-            handle,
-            owner: None,
-        })
-        .await;
+        self.call(calls::release((ino, handle))).await;
     }
 
     pub(super) async fn verify_and_unmount(self, files: &Files) {
@@ -195,24 +183,17 @@ impl<'a> Volume<'a> {
                 content.resize(content.len().max(range.end), 0);
                 let (offset, bytes) = (Some(range.start as u64), &mut content[range]);
                 ChaCha8Rng::seed_from_u64(self.cluster.world.random()).fill_bytes(bytes);
-                Call::Write {
-                    ino,
-                    handle,
-                    offset,
-                    data: bytes.to_vec().into(),
-                    mapped: false,
-                }
+                calls::write((ino, handle), offset, bytes.to_vec().into())
             }
             Edit::Punch(range) => {
                 let size = content.len();
                 content[range.start.min(size)..range.end.min(size)].fill(0);
-                Call::Allocate {
-                    ino,
-                    handle,
-                    offset: range.start as u64,
-                    len: range.len() as u64,
-                    mode: AllocateMode::Punch,
-                }
+                calls::allocate(
+                    (ino, handle),
+                    range.start as u64,
+                    range.len() as u64,
+                    AllocateMode::Punch,
+                )
             }
             Edit::Truncate(size) => {
                 content.resize(size, 0);
@@ -232,20 +213,8 @@ impl<'a> Volume<'a> {
             }
         };
         client.call(call).await;
-        client
-            .call(Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            })
-            .await;
-        client
-            .call(Call::Release {
-                ino,
-                handle,
-                owner: None,
-            })
-            .await;
+        client.call(calls::fsync(ino, Some(handle))).await;
+        client.call(calls::release((ino, handle))).await;
         ino
     }
 }

@@ -10,6 +10,7 @@ use polyfs_access::volume;
 use polyfs_client::ClientConfig;
 use polyfs_collections::SortedMap;
 use polyfs_driver::{self as client, ClientHandle};
+use polyfs_model::calls;
 use polyfs_net::Runtime as _;
 use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
@@ -265,14 +266,11 @@ impl Tenant {
             to_dir: self.dirs[0],
             to_name: "theirs".into(),
         };
-        let rename = Call::Rename {
-            dir: self.dirs[0],
-            name: "0".into(),
-            to_dir: their_dir,
-            to_name: "ours".into(),
-            mode: RenameMode::NoReplace,
-            victim: None,
-        };
+        let rename = calls::rename(
+            (self.dirs[0], "0"),
+            (their_dir, "ours"),
+            RenameMode::NoReplace,
+        );
         for call in [link, rename] {
             assert_eq!(
                 ask(&self.client, call).await,

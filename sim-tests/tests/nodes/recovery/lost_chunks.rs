@@ -1,6 +1,7 @@
 //! What programs and fsck see of a chunk that a recovery lost.
 
 use bytes::Bytes;
+use polyfs_model::calls;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::{Level, Levels};
@@ -74,40 +75,23 @@ impl File {
     async fn read(&self, offset: u32, size: u32) -> Result<Reply, FsError> {
         let (ino, handle, offset) = (self.ino, self.handle, offset.into());
         self.mount
-            .call(Call::Read {
-                ino,
-                handle,
-                offset,
-                size,
-            })
+            .call(calls::read((ino, handle), offset, size))
             .await
     }
 
     pub(super) async fn write(&self, offset: u32, data: &[u8]) -> Result<Reply, FsError> {
-        let write = Call::Write {
-            ino: self.ino,
-            handle: self.handle,
-            offset: Some(offset.into()),
-            data: Bytes::copy_from_slice(data),
-            mapped: false,
-        };
+        let write = calls::write(
+            (self.ino, self.handle),
+            Some(offset.into()),
+            Bytes::copy_from_slice(data),
+        );
         self.mount.call(write).await?;
-        let sync = Call::Sync {
-            ino: self.ino,
-            handle: Some(self.handle),
-            data_only: false,
-        };
+        let sync = calls::fsync(self.ino, Some(self.handle));
         self.mount.call(sync).await
     }
 
     async fn allocate(&self, mode: AllocateMode) {
-        let call = Call::Allocate {
-            ino: self.ino,
-            handle: self.handle,
-            offset: 0,
-            len: SIZE.into(),
-            mode,
-        };
+        let call = calls::allocate((self.ino, self.handle), 0, SIZE.into(), mode);
         self.mount.call(call).await.expect("fallocate succeeds");
     }
 

@@ -10,6 +10,7 @@ use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::entry::{Entry, Reply as Applied, Role};
 use polyfs_master::state::{BootstrapNode, MasterState};
+use polyfs_model::calls;
 use polyfs_net::find::Finder;
 use polyfs_raft::machines;
 use polyfs_region::{self as region, Root};
@@ -193,23 +194,13 @@ impl Mount {
         let (ino, handle) = self.create(self.root, name).await;
         let mut offset = 0;
         for part in data.chunks(128 << 10) {
-            let call = Call::Write {
-                ino,
-                handle,
-                offset: Some(offset),
-                data: Bytes::copy_from_slice(part),
-                mapped: false,
-            };
+            let call = calls::write((ino, handle), Some(offset), Bytes::copy_from_slice(part));
             assert!(self.call(call).await.is_ok(), "writing {name}");
             offset += part.len() as u64;
         }
         // The remaining data is written back by a recall or a timeout.
         if !name.starts_with("shared") && data.len() != 5 {
-            let sync = Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            };
+            let sync = calls::fsync(ino, Some(handle));
             let synced = self.call(sync).await;
             assert_eq!(synced, Ok(Reply::Done), "syncing {name}");
         }
@@ -239,12 +230,7 @@ impl Mount {
         };
         let mut all = Vec::new();
         loop {
-            let call = Call::Read {
-                ino,
-                handle,
-                offset: all.len() as u64,
-                size: 128 << 10,
-            };
+            let call = calls::read((ino, handle), all.len() as u64, 128 << 10);
             match self.call(call).await {
                 Ok(Reply::Data(data)) if data.is_empty() => break,
                 Ok(Reply::Data(data)) => all.extend_from_slice(&data),
@@ -267,14 +253,7 @@ impl Mount {
 }
 
 fn new(kind: FileKind) -> NewInode {
-    NewInode {
-        kind,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    }
+    calls::new_inode(kind, 0o644)
 }
 
 /// A tool's access to the cluster from a separate machine.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use polyfs_driver::ClientHandle;
+use polyfs_model::calls;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -27,14 +28,7 @@ pub(crate) fn read_write() -> OpenFlags {
 }
 
 fn file() -> NewInode {
-    NewInode {
-        kind: FileKind::Regular,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    }
+    calls::new_inode(FileKind::Regular, 0o644)
 }
 
 impl Mount {
@@ -87,22 +81,8 @@ impl Mount {
         };
         let ino = attr.ino;
         let data = Bytes::copy_from_slice(content);
-        let wrote = self
-            .call(Call::Write {
-                ino,
-                handle,
-                offset: Some(0),
-                data,
-                mapped: false,
-            })
-            .await;
-        let synced = self
-            .call(Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            })
-            .await;
+        let wrote = self.call(calls::write((ino, handle), Some(0), data)).await;
+        let synced = self.call(calls::fsync(ino, Some(handle))).await;
         self.release(ino, handle).await;
         wrote.and(synced).map(drop)
     }
@@ -129,19 +109,13 @@ impl Mount {
         let Ok(Reply::Opened(handle)) = opened else {
             panic!("open: {opened:?}")
         };
-        let write = Call::Write {
-            ino,
-            handle,
-            offset: Some(offset as u64),
-            data: Bytes::copy_from_slice(content),
-            mapped: false,
-        };
+        let write = calls::write(
+            (ino, handle),
+            Some(offset as u64),
+            Bytes::copy_from_slice(content),
+        );
         let wrote = self.call(write).await;
-        let sync = Call::Sync {
-            ino,
-            handle: Some(handle),
-            data_only: false,
-        };
+        let sync = calls::fsync(ino, Some(handle));
         let synced = self.call(sync).await;
         self.release(ino, handle).await;
         wrote.and(synced).map(drop)
@@ -159,13 +133,7 @@ impl Mount {
         let Ok(Reply::Opened(handle)) = opened else {
             panic!("open: {opened:?}")
         };
-        let punch = Call::Allocate {
-            ino,
-            handle,
-            offset: 0,
-            len,
-            mode: AllocateMode::Punch,
-        };
+        let punch = calls::allocate((ino, handle), 0, len, AllocateMode::Punch);
         assert_eq!(self.call(punch).await, Ok(Reply::Done));
         self.release(ino, handle).await;
     }
@@ -206,14 +174,7 @@ impl Mount {
         let (mut all, size) = (Vec::new(), 1 << 20);
         loop {
             let offset = all.len() as u64;
-            let read = self
-                .call(Call::Read {
-                    ino,
-                    handle,
-                    offset,
-                    size,
-                })
-                .await;
+            let read = self.call(calls::read((ino, handle), offset, size)).await;
             let Ok(Reply::Data(bytes)) = read else {
                 panic!("{name} at {offset}: {read:?}")
             };
@@ -247,21 +208,9 @@ impl Mount {
             panic!("{name}: {opened:?}")
         };
         let data = Bytes::copy_from_slice(content);
-        let wrote = self
-            .call(Call::Write {
-                ino,
-                handle,
-                offset: None,
-                data,
-                mapped: false,
-            })
-            .await;
+        let wrote = self.call(calls::write((ino, handle), None, data)).await;
         assert!(wrote.is_ok(), "{name}: {wrote:?}");
-        let sync = Call::Sync {
-            ino,
-            handle: Some(handle),
-            data_only: false,
-        };
+        let sync = calls::fsync(ino, Some(handle));
         let synced = self.call(sync).await;
         assert_eq!(synced, Ok(Reply::Done), "{name}");
         self.release(ino, handle).await;

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
-use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, Renewal, SessionId, VolumeId};
@@ -24,6 +24,7 @@ use crate::leader::port::{Asker, Input, Output};
 use crate::leader::tests::region;
 use crate::leader::{Config, Leader};
 use crate::mem::MemKv;
+use crate::world::new_inode;
 
 const FILE: Ino = Ino::new(Place::new(Bucket(0), 0), 9);
 const HOLDER: SessionId = SessionId(3);
@@ -84,14 +85,7 @@ fn lead(state: &MemKv, term: u64) -> Leader {
 impl Region {
     fn new() -> Self {
         let mut state = region();
-        let new = NewInode {
-            kind: FileKind::Regular,
-            mode: 0o644,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            target: Bytes::new(),
-        };
+        let new = new_inode(FileKind::Regular, 0o644);
         let file = Inode::new(&new, Salt(0), FILE, VolumeId(1), Timestamp::default());
         inode::put(&mut state, FILE, &file).expect("memory");
         let leader = lead(&state, 1);

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec;
 
 use bytes::Bytes;
-use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
+use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::command::{Command, Descriptor};
 use polyfs_schema::deferred::{Change, DirLease, ReturnedLease, Stop, TimedChange};
 use polyfs_schema::ids::{Epoch, Fence, GroupId, Renewal};
@@ -24,6 +24,7 @@ use crate::leader::port::{Asker, Input, Output};
 use crate::leader::{Config, Leader};
 use crate::mem::MemKv;
 use crate::split;
+use crate::world::new_inode;
 use crate::{self as region, Root, inode};
 
 const DIR: Ino = Ino::new(Place::new(Bucket(1), 0), 0);
@@ -259,14 +260,7 @@ fn plain(change: &Change) -> RequestBody {
 }
 
 fn make(dir: Ino, name: &[u8], kind: FileKind, ino: Ino) -> Change {
-    let new = NewInode {
-        kind,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    };
+    let new = new_inode(kind, 0o644);
     Change::Make {
         dir,
         salt: SALT,

@@ -8,6 +8,7 @@ use polyfs_schema::vfs::RenameMode;
 
 use super::*;
 use crate::step::{self, EntryContext};
+use crate::world::new_inode;
 use crate::{intent, txn};
 
 const SALT: Salt = Salt(1);
@@ -67,14 +68,7 @@ fn regions_at(all: impl Iterator<Item = Places>, dirs: &[Ino]) -> Regions {
         .map(|own| (own, bootstrapped(Space::Meta, own)))
         .collect();
     for &ino in dirs {
-        let new = NewInode {
-            kind: KIND,
-            mode: 0o755,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            target: Bytes::new(),
-        };
+        let new = new_inode(KIND, 0o755);
         let create = Step::Create {
             ino,
             new,

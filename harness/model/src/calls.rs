@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
-use polyfs_schema::place::Ino;
+use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{
-    Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode, Reply,
+    AllocateMode, Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode,
+    Reply,
 };
 
 /// An open file.
-pub(crate) type File = (Ino, Handle);
+pub type File = (Ino, Handle);
 
-pub(crate) fn new_inode(kind: FileKind, mode: u16) -> NewInode {
+pub const fn new_inode(kind: FileKind, mode: u16) -> NewInode {
     NewInode {
         kind,
         mode,
@@ -22,7 +23,7 @@ pub(crate) fn new_inode(kind: FileKind, mode: u16) -> NewInode {
 }
 
 /// Opens a file for reading and writing, and creates it if it does not exist.
-pub(crate) fn create(dir: Ino, name: &str) -> Call {
+pub fn create(dir: Ino, name: &str) -> Call {
     Call::Create {
         dir,
         name: name.into(),
@@ -32,7 +33,7 @@ pub(crate) fn create(dir: Ino, name: &str) -> Call {
 }
 
 /// Without an offset, it appends.
-pub(crate) fn write((ino, handle): File, offset: Option<u64>, data: Bytes) -> Call {
+pub const fn write((ino, handle): File, offset: Option<u64>, data: Bytes) -> Call {
     Call::Write {
         ino,
         handle,
@@ -43,7 +44,7 @@ pub(crate) fn write((ino, handle): File, offset: Option<u64>, data: Bytes) -> Ca
 }
 
 /// The kernel's write-back of a file's first page, which a process has changed through a mapping.
-pub(crate) fn write_mapped((ino, handle): File, page: &[u8]) -> Call {
+pub fn write_mapped((ino, handle): File, page: &[u8]) -> Call {
     Call::Write {
         ino,
         handle,
@@ -53,7 +54,7 @@ pub(crate) fn write_mapped((ino, handle): File, page: &[u8]) -> Call {
     }
 }
 
-pub(crate) fn read((ino, handle): File, offset: u64, size: u32) -> Call {
+pub const fn read((ino, handle): File, offset: u64, size: u32) -> Call {
     Call::Read {
         ino,
         handle,
@@ -62,7 +63,39 @@ pub(crate) fn read((ino, handle): File, offset: u64, size: u32) -> Call {
     }
 }
 
-pub(crate) fn fsync(ino: Ino, handle: Option<Handle>) -> Call {
+pub const fn allocate((ino, handle): File, offset: u64, len: u64, mode: AllocateMode) -> Call {
+    Call::Allocate {
+        ino,
+        handle,
+        offset,
+        len,
+        mode,
+    }
+}
+
+/// Lists a directory without a handle.
+pub const fn read_dir(ino: Ino, cookie: Cookie, limit: u32) -> Call {
+    Call::ReadDir {
+        ino,
+        handle: Handle(0),
+        cookie,
+        limit,
+        plus: false,
+    }
+}
+
+/// As [`read_dir`], with the attributes.
+pub const fn read_dir_plus(ino: Ino, cookie: Cookie, limit: u32) -> Call {
+    Call::ReadDir {
+        ino,
+        handle: Handle(0),
+        cookie,
+        limit,
+        plus: true,
+    }
+}
+
+pub const fn fsync(ino: Ino, handle: Option<Handle>) -> Call {
     Call::Sync {
         ino,
         handle,
@@ -70,7 +103,7 @@ pub(crate) fn fsync(ino: Ino, handle: Option<Handle>) -> Call {
     }
 }
 
-pub(crate) fn fdatasync(ino: Ino, handle: Option<Handle>) -> Call {
+pub const fn fdatasync(ino: Ino, handle: Option<Handle>) -> Call {
     Call::Sync {
         ino,
         handle,
@@ -78,11 +111,11 @@ pub(crate) fn fdatasync(ino: Ino, handle: Option<Handle>) -> Call {
     }
 }
 
-pub(crate) fn flush((ino, handle): File, owner: LockOwner) -> Call {
+pub const fn flush((ino, handle): File, owner: LockOwner) -> Call {
     Call::Flush { ino, handle, owner }
 }
 
-pub(crate) fn release((ino, handle): File) -> Call {
+pub const fn release((ino, handle): File) -> Call {
     Call::Release {
         ino,
         handle,
@@ -90,7 +123,7 @@ pub(crate) fn release((ino, handle): File) -> Call {
     }
 }
 
-pub(crate) fn set_attr(ino: Ino, set: SetAttr) -> Call {
+pub const fn set_attr(ino: Ino, set: SetAttr) -> Call {
     Call::SetAttr {
         ino,
         set,
@@ -99,7 +132,7 @@ pub(crate) fn set_attr(ino: Ino, set: SetAttr) -> Call {
     }
 }
 
-pub(crate) fn truncate(ino: Ino, size: u64) -> Call {
+pub fn truncate(ino: Ino, size: u64) -> Call {
     Call::SetAttr {
         ino,
         set: SetAttr::default(),
@@ -108,22 +141,22 @@ pub(crate) fn truncate(ino: Ino, size: u64) -> Call {
     }
 }
 
-pub(crate) fn make(dir: Ino, name: impl Into<Vec<u8>>, kind: FileKind) -> Call {
+pub fn make(dir: Ino, name: impl Into<Vec<u8>>, kind: FileKind) -> Call {
     let (name, new) = (name.into(), new_inode(kind, 0o755));
     Call::Make { dir, name, new }
 }
 
-pub(crate) fn lookup(dir: Ino, name: impl Into<Vec<u8>>) -> Call {
+pub fn lookup(dir: Ino, name: impl Into<Vec<u8>>) -> Call {
     let name = name.into();
     Call::Lookup { dir, name }
 }
 
-pub(crate) fn unlink(dir: Ino, name: &str) -> Call {
+pub fn unlink(dir: Ino, name: &str) -> Call {
     let name = name.into();
     Call::Unlink { dir, name }
 }
 
-pub(crate) fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Call {
+pub fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Call {
     Call::Rename {
         dir: from.0,
         name: from.1.into(),
@@ -134,7 +167,7 @@ pub(crate) fn rename(from: (Ino, &str), to: (Ino, &str), mode: RenameMode) -> Ca
     }
 }
 
-pub(crate) const fn range(start: u64, end: u64, kind: LockKind) -> LockRange {
+pub const fn range(start: u64, end: u64, kind: LockKind) -> LockRange {
     LockRange {
         start,
         end,
@@ -143,7 +176,7 @@ pub(crate) const fn range(start: u64, end: u64, kind: LockKind) -> LockRange {
     }
 }
 
-pub(crate) const fn set_lock(ino: Ino, owner: LockOwner, lock: LockRange, wait: bool) -> Call {
+pub const fn set_lock(ino: Ino, owner: LockOwner, lock: LockRange, wait: bool) -> Call {
     Call::SetLock {
         ino,
         owner,
@@ -152,7 +185,7 @@ pub(crate) const fn set_lock(ino: Ino, owner: LockOwner, lock: LockRange, wait: 
     }
 }
 
-pub(crate) const fn unlock(ino: Ino, owner: LockOwner, start: u64, end: u64) -> Call {
+pub const fn unlock(ino: Ino, owner: LockOwner, start: u64, end: u64) -> Call {
     Call::Unlock {
         ino,
         owner,
@@ -162,7 +195,7 @@ pub(crate) const fn unlock(ino: Ino, owner: LockOwner, start: u64, end: u64) -> 
 }
 
 #[track_caller]
-pub(crate) fn attr(outcome: Outcome) -> Attr {
+pub fn attr(outcome: Outcome) -> Attr {
     match outcome {
         Ok(Reply::Attr(attr)) => attr,
         other => panic!("no attributes: {other:?}"),
@@ -170,7 +203,7 @@ pub(crate) fn attr(outcome: Outcome) -> Attr {
 }
 
 #[track_caller]
-pub(crate) fn created(outcome: Outcome) -> File {
+pub fn created(outcome: Outcome) -> File {
     match outcome {
         Ok(Reply::Created(attr, handle)) => (attr.ino, handle),
         other => panic!("not created: {other:?}"),
@@ -178,7 +211,7 @@ pub(crate) fn created(outcome: Outcome) -> File {
 }
 
 #[track_caller]
-pub(crate) fn opened(outcome: Outcome) -> Handle {
+pub fn opened(outcome: Outcome) -> Handle {
     match outcome {
         Ok(Reply::Opened(handle)) => handle,
         other => panic!("not opened: {other:?}"),
@@ -186,7 +219,7 @@ pub(crate) fn opened(outcome: Outcome) -> Handle {
 }
 
 #[track_caller]
-pub(crate) fn data(outcome: Outcome) -> Bytes {
+pub fn data(outcome: Outcome) -> Bytes {
     match outcome {
         Ok(Reply::Data(data)) => data,
         other => panic!("no data: {other:?}"),
