@@ -417,9 +417,7 @@ impl<'a> Survey<'a> {
             });
         }
         let is_copy_only = |it: &ReplicaSurvey<'_>| self.nodes[it.site].is_copy_only;
-        let handing_over = (held.iter())
-            .filter(|it| it.may_vote() && is_copy_only(it) && self.nodes[it.site].takes_copies);
-        let target_voters = self.target_voters(goal, voters, handing_over.count());
+        let target_voters = self.target_voters(goal, voters, self.handing_over(&held, voters));
         if goal.is_everywhere {
             let staying = held.iter().filter(|it| it.votes() && it.stays).count();
             for it in &mut held {
@@ -445,6 +443,19 @@ impl<'a> Survey<'a> {
             self.nodes[held.site].placed -= usize::from(held.report.is_none() || !held.is_alive());
         }
         info
+    }
+
+    /// How many of a group's `voters` may be on copy-only nodes that are not draining. Only a failure unplaces a voter, and its
+    /// node is then unknown.
+    fn handing_over(&self, held: &[ReplicaSurvey<'_>], voters: usize) -> usize {
+        let keeps_vote = |node: &&NodeSurvey<'_>| node.is_copy_only && node.takes_copies;
+        let placed = held.iter().filter(|it| it.may_vote());
+        let unplaced = voters.saturating_sub(placed.clone().count());
+        let known = placed.map(|it| &self.nodes[it.site]).filter(keeps_vote);
+        match unplaced {
+            0 => known.count(),
+            _ => (known.count() + unplaced).min(self.nodes.iter().filter(keeps_vote).count()),
+        }
     }
 
     /// P2: a group grows with the live, usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter

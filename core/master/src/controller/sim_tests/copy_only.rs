@@ -184,6 +184,21 @@ fn only_a_forced_drain_lets_the_flag_lower_the_number_of_voters() {
     run_without_votes(&mut world, &[3]);
 }
 
+#[test]
+fn a_voter_that_fails_a_sync_serves_until_a_server_takes_its_vote() {
+    let mut world = stable(4, 3);
+    start(&mut world, 3, 2, true);
+    world.run(20);
+    world.poison(NodeId(3));
+    world.run(200);
+    assert_eq!(all_voters(&world), [1, 2, 3].into());
+    assert!(world.suspect.iter().all(|it| world.up(*it)));
+    start(&mut world, 4, 1, false);
+    world.run(300);
+    assert_eq!(all_voters(&world), [1, 2, 4].into());
+    assert_eq!(groups_on(&world, 3), [].into());
+}
+
 /// As after a recovery from its copies.
 #[test]
 fn a_sole_voter_that_is_copy_only_serves_until_a_server_joins() {

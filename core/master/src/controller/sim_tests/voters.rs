@@ -2,8 +2,11 @@
 
 use std::format;
 
+use polyfs_seeds::Sweep;
+
 use super::super::health::Verdict;
 use super::super::*;
+use super::copy_only::start;
 use super::world::World;
 use super::{join, stable};
 
@@ -102,6 +105,34 @@ fn retired_and_suspect_voters_are_replaced_beside_a_dead_one() {
     world.run(300);
     assert_voters(&world, 5, 4);
     assert!(world.suspect.iter().all(|old| !world.up(*old)));
+}
+
+/// Nodes restart with and without `--copy-only`, fail syncs, lose replicas and die, and the master changes.
+#[test]
+fn no_sequence_of_failures_and_restarts_lowers_the_number_of_voters() {
+    Sweep::new(0..40, 10).run(|seed| {
+        let nodes = 3 + seed % 2 * 2;
+        let mut world = with_dead(nodes, &[]);
+        world.rng = crate::join::Rng::new(seed);
+        for boot in 2..400 {
+            let node = NodeId(1 + world.rng.below(nodes));
+            match world.rng.below(40) {
+                0..=1 => start(&mut world, node.0, boot, boot % 2 == 0),
+                2 => world.poison(node),
+                3 if node.0 == nodes => {
+                    let retired = world.created.extract_if(.., |_, (_, at)| *at == node);
+                    world.lost.extend(retired.map(|(replica, _)| replica));
+                }
+                4 => drop(world.down.insert(node, world.step + world.rng.below(40))),
+                5 => world.controller = Controller::new(world.now()),
+                _ => {}
+            }
+            world.step();
+            for id in world.groups.keys() {
+                assert_eq!(world.voters(*id).len() as u64, nodes, "{id} at step {boot}");
+            }
+        }
+    });
 }
 
 #[test]
