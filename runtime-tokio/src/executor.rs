@@ -1,7 +1,7 @@
 //! Creates the process's executor, and adapts it for openraft.
 //!
-//! Each Raft group ticks at its own phase, which would wake an idle process once per group. So ticks are aligned by
-//! [`timer_coalescing`].
+//! Each Raft group has its own deadlines for heartbeats and elections, which would wake an idle process once per group. So
+//! waits until a deadline are aligned by [`timer_coalescing`].
 
 use std::future::Future;
 use std::io;
@@ -13,8 +13,8 @@ use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 
 use crate::{heap, heap_report, timer_coalescing};
 
-/// Ticks come at multiples of this: openraft's own period is 40 ms (13/64 of a heartbeat). A heartbeat is due every second
-/// one, and an election begins at most this much after its time-out (docs/design/replication.md).
+/// Waits until a deadline end at a multiple of this. A heartbeat is due at every second one, and an election begins at most
+/// this much after its timeout (docs/design/replication.md).
 const TICK: Duration = timer_coalescing::SLOT.saturating_mul(2);
 
 /// openraft's executor.
@@ -96,7 +96,7 @@ impl AsyncRuntime for Executor {
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Tokio::timeout_at(deadline, future)
+        Tokio::timeout_at(end_of_wait(TokioInstant::now(), deadline), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

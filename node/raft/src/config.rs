@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use polyfs_schema::limits;
-use polyfs_schema::planted;
 
 /// The most entries under one acknowledgement. Each may have an inline payload of almost
 /// [`EXTENT_PAYLOAD_BYTES_MIN`](limits::EXTENT_PAYLOAD_BYTES_MIN). The log can purge only committed entries, so an
@@ -32,7 +31,7 @@ pub fn config() -> Arc<Config> {
         // most our maximum.
         election_timeout_min: millis(limits::RAFT_ELECTION_MIN) / 2,
         election_timeout_max: millis(limits::RAFT_ELECTION_MIN),
-        enable_leader_restore: Some(planted!("leader_restored")),
+        enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
         // Snapshots are views of the state, taken on demand. The node decides what to purge after each checkpoint.
         snapshot_policy: SnapshotPolicy::Never,
@@ -40,9 +39,9 @@ pub fn config() -> Arc<Config> {
         // A transfer fails when it stops making progress, not after a fixed time.
         install_snapshot_timeout: millis(Duration::from_secs(3600)),
         max_payload_entries: 256,
-        // Unused statistics, which take 150 KB per replica by default.
+        // Unused statistics.
         log_stage_capacity: Some(1),
-        api_batch_capacity: APPEND_ENTRIES_MAX,
+        api_batch_capacity: Some(APPEND_ENTRIES_MAX),
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         ..Config::default()
     };
@@ -53,20 +52,11 @@ pub fn config() -> Arc<Config> {
     Arc::new(config)
 }
 
-/// The configuration of a leader that resumes from hibernation. P2 forbids a restarted leader to continue its term,
-/// because it may have lost entries that it had sent. This one has lost nothing.
-pub(super) fn config_to_resume() -> Arc<Config> {
-    Arc::new(Config {
-        enable_leader_restore: Some(true),
-        ..Config::clone(&config())
-    })
-}
-
 /// Asserts the settings that P2 relies on.
 fn assert_protocol(config: &Config) {
     assert!(
-        config.enable_leader_restore == Some(false) || planted!("leader_restored"),
-        "a restarted leader must not serve from state that lost unflushed applies (P2)"
+        config.enable_leader_restore == Some(false),
+        "a restarted leader does not campaign at once, without a pre-vote (P2)"
     );
     assert!(
         config.enable_pre_vote == Some(true),

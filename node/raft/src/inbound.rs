@@ -91,15 +91,14 @@ impl<R: Runtime> Inbound<R> {
         }
     }
 
-    /// Whether it has already applied a snapshot's content. A leader that resumes from hibernation does not know its
-    /// followers' progress. If its log is empty, openraft has no entry to probe with, so it offers each a snapshot and
-    /// commits nothing meanwhile.
+    /// Whether it has already applied a snapshot's content. A leader of release 0.4.0 that resumes from hibernation with
+    /// an empty log offers each follower a snapshot, and commits nothing meanwhile.
     fn has_applied(&self, meta: &SnapshotMeta) -> bool {
         self.state.record().applied >= meta.last_log_id
     }
 
-    /// A snapshot of a prefix of the log only advances the commit index (Raft, section 7). Installing it would set back
-    /// openraft's record of how far the log is written.
+    /// A snapshot of a prefix of the log only advances the commit index (Raft, section 7). That costs less than
+    /// installing it.
     async fn commit_if_logged(
         raft: &Raft<R>,
         vote: Vote,
@@ -114,9 +113,8 @@ impl<R: Runtime> Inbound<R> {
                 leader_commit: last,
             };
             // Installing also detects a conflicting entry or a later leader.
-            raft.append_entries(commit)
-                .await
-                .map_err(|_| Refused::Stopping)?;
+            let result = raft.append_entries(commit).await;
+            let _ = result.map_err(|_| Refused::Stopping)?;
         }
         Ok(())
     }

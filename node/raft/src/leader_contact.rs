@@ -107,8 +107,7 @@ impl LeaderContact {
         known.transferred = known.transferred.max(Some(term));
     }
 
-    /// Whether it has transferred `term`. After a hibernation Raft would forget that, and take its followers' responses
-    /// for leases again.
+    /// Whether it has transferred `term`. It then serves nothing, so its timers must run until there is an election.
     pub(super) fn has_transferred(&self, term: u64) -> bool {
         self.0.lock().transferred == Some(term)
     }

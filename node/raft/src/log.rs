@@ -8,10 +8,12 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
+use futures::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use polyfs_schema::node::{LogIdRecord, VoteRecord};
 use polyfs_schema::planted;
 use polyfs_schema::stored::Stored;
@@ -23,8 +25,8 @@ use polyfs_store::wal::{Found, GroupState, LogEntry, LogError, PayloadRef, Recor
 use super::log_driver::{NewEntry, SharedLog, StagedEntry, Waiter};
 pub use super::types::encode_id;
 use super::types::{
-    Entry, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id, split_entry,
-    term_of,
+    Entry, GroupCommand, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id,
+    split_entry, term_of,
 };
 
 /// The approximate size limit of one AppendEntries request. Several are in flight at once.
@@ -42,11 +44,30 @@ struct Lookup {
     bulk: Vec<Option<Bytes>>,
 }
 
+/// What a read returns for the entries whose payloads go into extents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LargeEntries {
+    Loaded,
+    /// A placeholder for [`GroupLog::load_deferred`].
+    Deferred,
+}
+
+/// No real command has an empty head.
+fn placeholder(log_id: LogId) -> Entry {
+    let payload = EntryPayload::Normal(GroupCommand {
+        head: Bytes::new(),
+        payload: Bytes::new(),
+        extent: None,
+    });
+    Entry { log_id, payload }
+}
+
 /// The log of one group on this node.
 pub struct GroupLog<R: Runtime> {
     shared: SharedLog<R>,
     group: GroupId,
     committed_unknown: bool,
+    leader_unknown: bool,
 }
 
 impl<R: Runtime> Clone for GroupLog<R> {
@@ -55,6 +76,7 @@ impl<R: Runtime> Clone for GroupLog<R> {
             shared: self.shared.clone(),
             group: self.group,
             committed_unknown: self.committed_unknown,
+            leader_unknown: self.leader_unknown,
         }
     }
 }
@@ -88,6 +110,7 @@ impl<R: Runtime> GroupLog<R> {
             shared,
             group,
             committed_unknown: false,
+            leader_unknown: false,
         }
     }
 
@@ -95,6 +118,12 @@ impl<R: Runtime> GroupLog<R> {
     #[must_use]
     pub fn with_committed_unknown(mut self) -> Self {
         self.committed_unknown = true;
+        self
+    }
+
+    /// Hides that the saved vote is for an elected leader, until that leader's next message.
+    pub(super) fn with_leader_unknown(mut self) -> Self {
+        self.leader_unknown = true;
         self
     }
 
@@ -176,6 +205,53 @@ impl<R: Runtime> GroupLog<R> {
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, io::Error> {
+        self.read_as(range, bytes_max, LargeEntries::Loaded).await
+    }
+
+    /// All entries of a range that the log has.
+    async fn read_all(
+        &self,
+        range: impl RangeBounds<u64>,
+        large: LargeEntries,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let mut next = match range.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(start) => start + 1,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(end) => end + 1,
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        let mut entries = Vec::new();
+        while next < end {
+            let mut more = self.read_as(next..end, READ_BYTES_MAX, large).await?;
+            let Some(last) = more.last() else { break };
+            next = last.log_id.index() + 1;
+            entries.append(&mut more);
+        }
+        Ok(entries)
+    }
+
+    /// Replaces a placeholder with its entry, which must still be in the log.
+    pub(super) async fn load_deferred(&self, entry: &mut Entry) -> Result<(), io::Error> {
+        if matches!(&entry.payload, EntryPayload::Normal(command) if command.head.is_empty()) {
+            let id = entry.log_id;
+            let loaded = Box::pin(self.read(id.index()..id.index() + 1, READ_BYTES_MAX));
+            let loaded = loaded.await?.pop();
+            let missing = || io::Error::other(format!("committed entry {id} has left the log"));
+            *entry = loaded.filter(|it| it.log_id == id).ok_or_else(missing)?;
+        }
+        Ok(())
+    }
+
+    async fn read_as(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+        large: LargeEntries,
+    ) -> Result<Vec<Entry>, io::Error> {
         // A purged entry's segment may be reused between the lookup and the load. The lookup is then repeated.
         for _ in 0..3 {
             let Lookup {
@@ -201,7 +277,9 @@ impl<R: Runtime> GroupLog<R> {
             };
             match loaded {
                 Ok(entries) => {
-                    let all = self.assemble(entries, staged, bulk, bytes_max).await?;
+                    let all = self
+                        .assemble(entries, staged, bulk, bytes_max, large)
+                        .await?;
                     if let Some(all) = all {
                         let is_requested = |entry: &Entry| range.contains(&entry.log_id.index());
                         assert!(
@@ -281,6 +359,7 @@ impl<R: Runtime> GroupLog<R> {
         staged: Vec<StagedEntry>,
         bulk: Vec<Option<Bytes>>,
         bytes_max: usize,
+        large: LargeEntries,
     ) -> Result<Option<Vec<Entry>>, io::Error> {
         assert_eq!(
             stored.len(),
@@ -299,6 +378,10 @@ impl<R: Runtime> GroupLog<R> {
             let (payload, extent) = match (one.payload, bulk) {
                 (PayloadRef::None, _) => (Bytes::new(), None),
                 (PayloadRef::InLog(bytes), _) => (bytes, None),
+                (PayloadRef::Extent(_), _) if large == LargeEntries::Deferred => {
+                    entries.push(placeholder(id));
+                    continue;
+                }
                 (PayloadRef::Extent(extent), Some(bytes)) => (bytes, Some(extent.get())),
                 (PayloadRef::Extent(extent), None) => {
                     let Some(bytes) = self.load_extent(extent.get(), &id).await? else {
@@ -319,7 +402,11 @@ impl<R: Runtime> GroupLog<R> {
                 return Ok(Some(entries));
             }
             let id = log_id(one.term, one.index);
-            entries.push(join_entry(id, one.head, one.payload).map_err(io::Error::other)?);
+            let is_large = one.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
+            entries.push(match is_large && large == LargeEntries::Deferred {
+                true => placeholder(id),
+                false => join_entry(id, one.head, one.payload).map_err(io::Error::other)?,
+            });
         }
         Ok(Some(entries))
     }
@@ -395,24 +482,23 @@ impl<R: Runtime> RaftLogReader<TypeConfig<R>> for GroupLog<R> {
     where
         B: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut next = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(start) => start + 1,
-            Bound::Unbounded => 0,
+        self.read_all(range, LargeEntries::Loaded).await
+    }
+
+    /// The entries to apply. openraft reads up to 1,024 ahead, which could take a gigabyte for each group that waits for
+    /// its disk. So the state machine loads the large ones when their turn comes.
+    async fn entries_stream<B>(
+        &mut self,
+        range: B,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        B: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let items = match self.read_all(range, LargeEntries::Deferred).await {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
         };
-        let end = match range.end_bound() {
-            Bound::Included(end) => end + 1,
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        let mut entries = Vec::new();
-        while next < end {
-            let mut more = self.read(next..end, READ_BYTES_MAX).await?;
-            let Some(last) = more.last() else { break };
-            next = last.log_id.index() + 1;
-            entries.append(&mut more);
-        }
-        Ok(entries)
+        stream::iter(items)
     }
 
     async fn limited_get_log_entries(
@@ -429,9 +515,10 @@ impl<R: Runtime> RaftLogReader<TypeConfig<R>> for GroupLog<R> {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let vote = self.state().vote;
         vote.map(|bytes| {
-            VoteRecord::<Vote>::from_stored(&bytes)
-                .map(|it| it.0)
-                .map_err(io::Error::other)
+            let VoteRecord::<Vote>(mut vote) =
+                Stored::from_stored(&bytes).map_err(io::Error::other)?;
+            vote.committed &= !self.leader_unknown;
+            Ok(vote)
         })
         .transpose()
     }

@@ -12,7 +12,7 @@ mod snapshot_sender;
 
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,10 +22,10 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
 use parking_lot::Mutex;
 use polyfs_net::conn::{Appended, Channel, Conn};
@@ -47,6 +47,7 @@ use self::chain::Chain;
 use super::ballot::Ballot;
 use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
+use super::consensus::IsHibernating;
 use super::followers::{Followers, StreamId};
 use super::fork_guard::ForkGuard;
 use super::hold::Hold;
@@ -63,7 +64,7 @@ use super::types::{
 
 type Config<R> = TypeConfig<R>;
 type Request<R> = AppendEntriesRequest<Config<R>>;
-type AppendItem<R> = Result<StreamAppendResult<Config<R>>, RPCError<Config<R>>>;
+type AppendItem<R> = Result<AppendResult<Config<R>>, RPCError<Config<R>>>;
 
 /// An append this large may cost more than asking whether the follower needs it.
 const WORTH_ASKING_BYTES: usize = 256 << 10;
@@ -88,8 +89,7 @@ pub struct Networks<R: Runtime> {
     campaign_delay: Arc<CampaignDelay<R>>,
     leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
-    /// Dropped with openraft's core, which owns this factory.
-    core: Arc<()>,
+    is_hibernating: IsHibernating<R>,
 }
 
 impl<R: Runtime> Networks<R> {
@@ -105,6 +105,7 @@ impl<R: Runtime> Networks<R> {
         campaign_delay: &Arc<CampaignDelay<R>>,
         leader_contact: &Arc<LeaderContact>,
         confirmations: &Arc<Confirmations>,
+        is_hibernating: IsHibernating<R>,
     ) -> Self {
         Self {
             links: context.links.clone(),
@@ -122,7 +123,7 @@ impl<R: Runtime> Networks<R> {
             campaign_delay: Arc::clone(campaign_delay),
             leader_contact: Arc::clone(leader_contact),
             confirmations: Arc::clone(confirmations),
-            core: Arc::default(),
+            is_hibernating,
         }
     }
 
@@ -146,7 +147,7 @@ impl<R: Runtime> Networks<R> {
             campaign_delay: Arc::clone(&self.campaign_delay),
             leader_contact: Arc::clone(&self.leader_contact),
             confirmations: Arc::clone(&self.confirmations),
-            core: Arc::downgrade(&self.core),
+            is_hibernating: self.is_hibernating.clone(),
             ends,
             heartbeat,
             applied_at_start: self.state.record().applied,
@@ -182,7 +183,7 @@ pub struct Network<R: Runtime> {
     campaign_delay: Arc<CampaignDelay<R>>,
     leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
-    core: Weak<()>,
+    is_hibernating: IsHibernating<R>,
     pub(super) ends: Ends,
     heartbeat: bool,
     /// The last applied entry when replication began, so part of this leader's log. `None` once the follower was asked for it.
@@ -220,6 +221,15 @@ impl<R: Runtime> Network<R> {
         self.links
             .to(node)
             .ok_or("no connection to the replica's node")
+    }
+
+    /// Waits until this leader hibernates, or until it does not.
+    fn until_hibernating(&self, wanted: bool) -> impl Future<Output = ()> + Send + use<R> {
+        let mut is_hibernating = self.is_hibernating.clone();
+        // An error means that the replica is gone.
+        async move {
+            let _ = is_hibernating.wait_until(|it| *it == wanted).await;
+        }
     }
 
     /// Counts the other replica among the followers.
@@ -507,7 +517,7 @@ fn vote_ask<R: Runtime>(request: &VoteRequest<Config<R>>) -> VoteAsk {
     VoteAsk {
         vote: request.vote,
         last: request.last_log_id,
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
@@ -588,8 +598,8 @@ pub fn join_entries(heads: Vec<EntryHead>, mut payload: Bytes) -> Result<Vec<Ent
 fn stream_result<R: Runtime>(result: Appended) -> AppendItem<R> {
     match result {
         Ok(matching) => Ok(Ok(matching)),
-        Err(AppendStop::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(id))),
-        Err(AppendStop::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote))),
+        Err(AppendStop::Conflict(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+        Err(AppendStop::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote))),
         Err(AppendStop::Refused(refused)) => Err(unreachable_rpc(&refused.to_string())),
     }
 }
@@ -597,13 +607,8 @@ fn stream_result<R: Runtime>(result: Appended) -> AppendItem<R> {
 impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
     type SnapshotData = Snapshot<R>;
 
-    async fn append_entries(
-        &mut self,
-        request: Request<R>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config<R>>, RPCError<Config<R>>> {
-        let item = self.append_alone(&request, option.hard_ttl()).await;
-        item.map(Into::into)
+    async fn append_entries(&mut self, request: Request<R>, option: RPCOption) -> AppendItem<R> {
+        self.append_alone(&request, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -615,17 +620,14 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft's backoff runs inside the input stream, so it must be polled even when nothing can be sent.
+            // openraft would retry an absent member forever.
+            self.until_hibernating(false).await;
             let Some(request) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
             if self.heartbeat {
                 // A heartbeat is not worth a stream.
                 let item = self.send_heartbeat(request).await;
-                // openraft logs an error if it cannot pass a response to its core.
-                if self.core.strong_count() == 0 {
-                    return Err(unreachable_rpc::<R>("the replica has stopped"));
-                }
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
             if let Some(last) = self.already_replicated(&request).await? {
@@ -638,7 +640,8 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
             let items = futures::stream::unfold(pipe, |mut pipe| async move {
                 pipe.next().await.map(|item| (item, pipe))
             });
-            Ok(Box::pin(items) as BoxStream<'s, _>)
+            // A follower cannot hibernate while it has a stream.
+            Ok(Box::pin(items.take_until(self.until_hibernating(true))) as BoxStream<'s, _>)
         })
     }
 
@@ -686,6 +689,12 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Config<R>>, StreamingError<Config<R>>> {
+        if *self.is_hibernating.borrow_watched() {
+            // Its view retains freed space.
+            drop(snapshot);
+            self.until_hibernating(false).await;
+            return Err(unreachable_because::<R>("the leader has hibernated").into());
+        }
         snapshot_sender::send(self, vote, snapshot, cancel).await
     }
 

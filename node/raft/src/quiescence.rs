@@ -158,7 +158,7 @@ impl QuiescentGroups {
 pub(super) struct Quiescent {
     groups: QuiescentGroups,
     is_on: AtomicBool,
-    /// It is a leader that still has something to send, so it keeps its Raft instance.
+    /// It is a leader that still has something to send, so it does not hibernate.
     is_suspended: AtomicBool,
     /// When it last became quiescent or woke.
     since: Mutex<Instant>,
@@ -434,6 +434,7 @@ impl<R: Runtime> Replica<R> {
     /// arrives.
     pub fn lose_leader(&self, patience: Duration) {
         if !self.is_paced() {
+            self.consensus.forget_leader();
             self.wake(patience);
             return;
         }
@@ -558,6 +559,9 @@ impl<R: Runtime> Replica<R> {
     }
 
     fn wake_in_background(&self, reason: WakeReason, patience: Duration) -> bool {
+        if reason == WakeReason::Election {
+            self.consensus.forget_leader();
+        }
         let has_woken = self.wake(patience);
         if has_woken && self.is_paced() {
             *self.quiet.reason.lock() = Some(reason);
@@ -603,10 +607,10 @@ impl<R: Runtime> Replica<R> {
             node.quiesced();
             node.set_awake(self.group(), false);
         }
-        self.raft().runtime_config().tick(false);
+        self.consensus.set_timers(false, false);
     }
 
-    /// Shuts its Raft instance down and evicts its cached entries, if it has been quiescent for long enough and
+    /// Hibernates and evicts its cached entries, if it has been quiescent for long enough and
     /// its whole log is applied and durable. Returns whether it did.
     pub async fn hibernate(&self) -> bool {
         let awaits_purge = *self.quiet.reason.lock() == Some(WakeReason::Purge);
@@ -661,13 +665,13 @@ impl<R: Runtime> Replica<R> {
         self.consensus.is_asleep()
     }
 
-    /// Its Raft instance, which is recreated if it was hibernated.
+    /// Its Raft instance, which resumes if it was hibernated.
     pub async fn resumed_raft(&self) -> Arc<Raft<R>> {
         if self.is_shelved() {
             // A heartbeat may have quiesced it again meanwhile, but the new instance's timers run.
             self.consensus.resume().await;
             self.wake(RAFT_ELECTION_MIN);
-            self.raft().runtime_config().elect(!self.is_broken());
+            self.consensus.set_timers(true, !self.is_broken());
         }
         self.raft()
     }
@@ -684,7 +688,7 @@ impl<R: Runtime> Replica<R> {
         *self.quiet.since.lock() = self.now();
         *self.quiet.reason.lock() = None;
         self.campaign_delay.delay_by(patience);
-        self.raft().runtime_config().tick(true);
+        self.consensus.set_timers(true, !self.is_broken());
         self.quiet.woken.notify();
         true
     }

@@ -14,8 +14,7 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use openraft::errors::Fatal;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
@@ -37,7 +36,6 @@ use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::fork_guard::ForkGuard;
-use super::heartbeat;
 use super::hold::Hold;
 use super::inbound::{Inbound, may_acknowledge};
 use super::leader_contact::LeaderContact;
@@ -49,7 +47,7 @@ use super::quiescence::{Quiescent, QuiescentGroups};
 use super::raft_state::read_state;
 use super::rate_limit::RateLimiter;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
-use super::types::{LogId, TypeConfig};
+use super::types::{LogId, TypeConfig, Vote};
 use super::vote_observer::{Granted, VoteObserver};
 
 /// The sending end of a stream of appends.
@@ -204,7 +202,19 @@ impl<R: Runtime> Replica<R> {
             let (context, state) = (context.clone(), state.clone());
             let (hold, guard) = (Arc::clone(&hold), Arc::clone(&fork_guard));
             let (delay, contact) = (Arc::clone(&campaign_delay), Arc::clone(&leader_contact));
-            move || Networks::new(&context, &state, &guard, id, &hold, &delay, &contact, &acks)
+            move |is_hibernating| {
+                Networks::new(
+                    &context,
+                    &state,
+                    &guard,
+                    id,
+                    &hold,
+                    &delay,
+                    &contact,
+                    &acks,
+                    is_hibernating,
+                )
+            }
         };
         let parts = Parts {
             group,
@@ -269,13 +279,13 @@ impl<R: Runtime> Replica<R> {
         self.alone
     }
 
-    /// Its Raft instance. A hibernated instance rejects every call, so call [`Self::rouse`] first.
+    /// Its Raft instance. That of a quiescent replica may reject calls, so call [`Self::rouse`] first.
     #[must_use]
     pub fn raft(&self) -> Arc<Raft<R>> {
         self.consensus.raft()
     }
 
-    /// Its Raft metrics, also during hibernation. The receiver closes when the replica hibernates or resumes.
+    /// Its Raft metrics, also during hibernation. The receiver may close when the replica hibernates or resumes.
     #[must_use]
     pub fn metrics(&self) -> Metrics<R> {
         self.consensus.metrics()
@@ -391,7 +401,7 @@ impl<R: Runtime> Replica<R> {
     pub fn fall_silent(&self) {
         self.broken.store(true, Ordering::Release);
         self.consensus.record_wakeup();
-        self.raft().runtime_config().elect(false);
+        self.consensus.stop_campaigning();
     }
 
     /// Whether it has been taken out of service.
@@ -407,7 +417,7 @@ impl<R: Runtime> Replica<R> {
             return AppendStop::Conflict(missing);
         }
         if !self.broken.swap(true, Ordering::AcqRel) {
-            self.raft().runtime_config().elect(false);
+            self.consensus.stop_campaigning();
             let health = self.state.log.health();
             health.promise_broken(self.group, self.id, missing.index());
         }
@@ -509,7 +519,7 @@ impl<R: Runtime> Replica<R> {
             {
                 Err(Refused::JustStarted)
             }
-            RaftCall::Vote(ask) => raft.vote(vote_request(&ask)).await.map_or_else(
+            RaftCall::Vote(ask) => raft.vote(self.vote_request(&ask)).await.map_or_else(
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
@@ -526,7 +536,7 @@ impl<R: Runtime> Replica<R> {
                     Ok(self.vote_reply(response, in_doubt))
                 },
             ),
-            RaftCall::PreVote(ask) => raft.pre_vote(vote_request(&ask)).await.map_or_else(
+            RaftCall::PreVote(ask) => raft.pre_vote(self.vote_request(&ask)).await.map_or_else(
                 |_| Err(Refused::Stopping),
                 |mut response| {
                     if response.vote_granted {
@@ -563,6 +573,16 @@ impl<R: Runtime> Replica<R> {
         answered.map_or_else(Reply::Refused, Reply::Raft)
     }
 
+    fn vote_request(&self, ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
+        let mut request = VoteRequest::new(ask.vote, ask.last);
+        // The message does not name the leader that has transferred. It is that of the term before the candidate's.
+        request.leadership_transfer_from = ask.transfer.then(|| {
+            let leader = self.metrics().borrow_watched().vote.leader_id.voted_for;
+            Vote::new_committed(ask.vote.leader_id.term.saturating_sub(1), leader)
+        });
+        request
+    }
+
     fn vote_reply(&self, response: VoteResponse<TypeConfig<R>>, in_doubt: bool) -> RaftReply {
         RaftReply::Vote {
             vote: response.vote,
@@ -594,37 +614,26 @@ impl<R: Runtime> Replica<R> {
         mut request: AppendEntriesRequest<TypeConfig<R>>,
         acknowledged: Option<LogId>,
     ) -> Result<RaftReply, Refused> {
-        let prev = request.prev_log_id;
         self.hold
             .note_commit(request.vote.leader_id.term, request.leader_commit);
         request.leader_commit = self.state.to_apply(request.leader_commit);
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let raft = self.raft();
-        let appending = std::pin::pin!(heartbeat::append(&raft, &self.state, request));
+        let appending = std::pin::pin!(raft.append_entries(request));
         let Either::Right((Ok(response), _)) = select(self.consensus.closing(), appending).await
         else {
             return Err(Refused::Stopping);
         };
-        let matching = match &response {
-            AppendEntriesResponse::Success => last,
-            AppendEntriesResponse::PartialSuccess(matching) => *matching,
-            AppendEntriesResponse::HigherVote(_) | AppendEntriesResponse::Conflict => None,
-        };
+        let matching = response.as_ref().ok().copied().flatten();
         if !may_acknowledge(&self.state, matching).await {
             return Err(Refused::Stopping);
         }
         if self.hold.is_caught_up(matching) {
             self.let_go();
         }
-        Ok(RaftReply::Append(match response {
-            AppendEntriesResponse::Success => Ok(last),
-            AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
-            AppendEntriesResponse::HigherVote(vote) => Err(AppendStop::HigherVote(vote)),
-            AppendEntriesResponse::Conflict => match prev {
-                Some(prev) => Err(self.conflict(prev, acknowledged)),
-                None => Err(AppendStop::Refused(Refused::Stopping)),
-            },
-        }))
+        Ok(RaftReply::Append(response.map_err(|error| match error {
+            AppendError::HigherVote(vote) => AppendStop::HigherVote(vote),
+            AppendError::Conflict { log_id, .. } => self.conflict(log_id, acknowledged),
+        })))
     }
 
     /// Opens a stream of appends whose results go back over `conn` until it ends.
@@ -674,13 +683,11 @@ impl<R: Runtime> Replica<R> {
                         Ok(matching)
                     }
                     Ok(Ok(_)) => Err(AppendStop::Refused(Refused::Stopping)),
-                    Ok(Err(StreamAppendError::Conflict(id))) => {
+                    Ok(Err(AppendError::Conflict { log_id, .. })) => {
                         let promised = *promised.lock();
-                        Err(replica.conflict(id, promised))
+                        Err(replica.conflict(log_id, promised))
                     }
-                    Ok(Err(StreamAppendError::HigherVote(vote))) => {
-                        Err(AppendStop::HigherVote(vote))
-                    }
+                    Ok(Err(AppendError::HigherVote(vote))) => Err(AppendStop::HigherVote(vote)),
                     Err(_) => Err(AppendStop::Refused(Refused::Stopping)),
                 };
                 if replica.is_broken() {
@@ -708,10 +715,4 @@ impl<R: Runtime> Replica<R> {
         self.wake(Duration::ZERO);
         self.consensus.close().await;
     }
-}
-
-fn vote_request<R: Runtime>(ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
-    let mut request = VoteRequest::new(ask.vote, ask.last);
-    request.leadership_transfer = ask.transfer;
-    request
 }

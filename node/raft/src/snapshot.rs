@@ -21,11 +21,11 @@ use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
 use super::holding::Holding;
 use super::state::{ReplicaRecord, SharedState};
-use super::types::{LeaderTerm, LogId, SnapshotMeta, Vote};
+use super::types::{LeaderTerm, LogId, Membership, SnapshotMeta, Vote};
 use crate::health::Health;
 
 /// A snapshot, as openraft passes it around.
-pub type SnapshotOf<R> = openraft::storage::Snapshot<LeaderTerm, u64, (), Snapshot<R>>;
+pub type SnapshotOf<R> = openraft::storage::Snapshot<LeaderTerm, Membership, Snapshot<R>>;
 
 /// Where a snapshot's content is.
 pub enum Snapshot<R: Runtime> {

@@ -668,7 +668,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
         S: Stream<Item = Result<EntryResponder<TypeConfig<R>>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some(first) = entries.next().await {
-            let mut batch = vec![first?];
+            let mut batch = vec![self.loaded(first).await?];
             let mut bytes = entry_bytes(&batch[0].0);
             // A blank entry ends its batch: replicas are compared at exactly that index.
             let mut is_blank = matches!(batch[0].0.payload, EntryPayload::Blank);
@@ -676,12 +676,13 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
                 let Some(Some(next)) = entries.next().now_or_never() else {
                     break;
                 };
-                let next = next?;
+                let next = self.loaded(next).await?;
                 bytes += entry_bytes(&next.0);
                 is_blank = matches!(next.0.payload, EntryPayload::Blank);
                 batch.push(next);
             }
-            let applied = self.apply_batch(batch).await;
+            // Boxed, so that an idle instance's task is small.
+            let applied = Box::pin(self.apply_batch(batch)).await;
             self.not_ended().and(applied)?;
             if is_blank {
                 self.digests.blank_applied(self);
@@ -701,7 +702,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
         meta: &SnapshotMeta,
         snapshot: Snapshot<R>,
     ) -> Result<(), io::Error> {
-        install::install(self, meta, snapshot).await
+        Box::pin(install::install(self, meta, snapshot)).await
     }
 
     async fn get_current_snapshot(

@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder};
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 pub use polyfs_net::replica::{
     LeaderTerm, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id,
 };
@@ -31,7 +31,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct TypeConfig<R>(PhantomData<fn() -> R>);
 
 /// One log entry in memory.
-pub type Entry = openraft::Entry<LeaderTerm, EntryPayload<GroupCommand, u64, ()>>;
+pub type Entry = openraft::Entry<LeaderTerm, EntryPayload<GroupCommand, Membership>>;
 
 /// The term of an entry.
 pub(crate) fn term_of(id: LogId) -> u64 {
@@ -234,9 +234,11 @@ impl<R: Runtime> RaftTypeConfig for TypeConfig<R> {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = Vote;
-    type Payload = EntryPayload<GroupCommand, u64, ()>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<GroupCommand, Membership>;
     type Entry = Entry;
-    type AsyncRuntime = super::executor::RaftExecutor<R::Async>;
+    type AsyncRuntime = R::Async;
     type Responder<T>
         = ProgressResponder<Self, T>
     where

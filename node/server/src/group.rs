@@ -28,6 +28,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use openraft::ServerState;
+use openraft::raft::WriteOption;
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
@@ -37,12 +38,13 @@ use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::{Message, Refused, Reply};
-use polyfs_raft::consensus::{Metrics, Roles};
+use polyfs_raft::consensus::Metrics;
 use polyfs_raft::detector::SharedDetector;
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::leading::Leading;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::replica::Replica;
+use polyfs_raft::roles::Roles;
 use polyfs_raft::state::{Fetched, Machine};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
@@ -454,7 +456,7 @@ impl<R: Runtime> Driver<R> {
     /// Watches the full metrics and the roles of the current Raft instance.
     fn watchers(&self) -> (Metrics<R>, Roles<R>) {
         let raft = self.replica.raft();
-        (raft.metrics(), raft.server_metrics())
+        (raft.metrics(), Roles::of(&raft))
     }
 
     fn quiesce_if_idle(&mut self, now: Instant) {
@@ -767,7 +769,10 @@ impl<R: Runtime> Driver<R> {
         gate.begin_proposal();
         self.runtime.spawn(async move {
             let mut tokens = tokens.into_iter();
-            if let Ok(mut results) = raft.client_write_many(commands).await {
+            if let Ok(mut results) = raft
+                .client_write_many(commands, WriteOption::default())
+                .await
+            {
                 while let Some(Ok(result)) = results.next().await {
                     let Some(token) = tokens.next() else { break };
                     let input = match result.map(|written| written.response) {

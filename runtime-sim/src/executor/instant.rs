@@ -28,6 +28,16 @@ impl openraft_rt::Instant for SimInstant {
         let reading = context::clock().map_or_else(context::true_now, |clock| clock.local_now());
         Self(BASE + reading)
     }
+
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        let span = u64::try_from(span.as_nanos()).ok()?;
+        self.0.checked_add(span).map(Self)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        let span = u64::try_from(span.as_nanos()).ok()?;
+        self.0.checked_sub(span).map(Self)
+    }
 }
 
 impl Add<Duration> for SimInstant {

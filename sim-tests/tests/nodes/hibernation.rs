@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::ReadPolicy;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_master::controller::Directive;
 use polyfs_master::entry::Entry;
 use polyfs_master::settings;
+use polyfs_net::replica::Vote;
 use polyfs_net::runtime::Lane;
+use polyfs_net::wire::{RaftCall, RaftReply, Reply, VoteAsk};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_server::group::Group;
@@ -92,8 +95,54 @@ fn a_hibernated_leader_with_an_empty_log_sends_no_snapshot() {
     });
 }
 
-/// After a transfer attempt its followers no longer honour its lease. Hibernation would lose that fact, and it would
-/// serve reads beside a successor.
+/// An election would cost the first request two syncs, and a wait for the leases of the earlier term.
+#[test]
+fn a_group_hibernates_and_wakes_in_one_term() {
+    once(async || {
+        let (cluster, mount, dir) = at_rest_with(2 * FILES).await;
+        let mut replicas = Vec::new();
+        for node in cluster.nodes.values() {
+            let all = node.groups().into_iter().map(|it| it.replica().clone());
+            replicas.extend(all.filter(|it| it.is_shelved()).map(|it| (it.term(), it)));
+        }
+        let leaders = replicas.iter().filter(|(_, it)| it.is_leader()).count();
+        assert!(
+            leaders > 8 && replicas.len() == 3 * leaders,
+            "some are awake"
+        );
+        assert_eq!(mount.names(dir).await, 2 * FILES);
+        for (_, leader) in replicas.iter().filter(|(_, it)| it.is_leader()) {
+            leader.rouse().await;
+            leader.raft().write_blank().await.expect("it still leads");
+        }
+        assert!(replicas.iter().all(|(term, it)| it.term() == *term));
+    });
+}
+
+/// A new Raft instance would grant the lost leader another lease.
+#[test]
+fn a_hibernated_follower_that_has_lost_its_leader_grants_a_pre_vote_at_once() {
+    once(async || {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let groups = cluster.nodes[&1].groups();
+        let mut replicas = groups.iter().map(Group::replica);
+        let follower = replicas.find(|it| it.is_shelved() && !it.is_leader());
+        let follower = follower.expect("one hibernates");
+        let metrics = follower.metrics().borrow_watched().clone();
+        let ask = VoteAsk {
+            vote: Vote::new(metrics.current_term + 1, metrics.vote.leader_id.voted_for),
+            last: metrics.last_applied,
+            transfer: false,
+        };
+        follower.lose_leader(Duration::from_secs(1));
+        let reply = follower.answer(RaftCall::PreVote(ask), Bytes::new()).await;
+        let is_granted = matches!(reply, Reply::Raft(RaftReply::Vote { granted: true, .. }));
+        assert!(is_granted, "{reply:?}");
+    });
+}
+
+/// After a transfer attempt its followers no longer honour its lease. It serves nothing, so the group must stay awake
+/// for an election.
 #[test]
 fn a_leader_whose_transfer_fails_does_not_quiesce() {
     const NOBODY: u64 = 1 << 40;

@@ -23,10 +23,10 @@ pub type Vote = openraft::impls::Vote<LeaderId<u64, u64>>;
 pub type Membership = openraft::Membership<u64, ()>;
 
 /// A membership and the entry it came from.
-pub type StoredMembership = openraft::StoredMembership<LeaderTerm, u64, ()>;
+pub type StoredMembership = openraft::StoredMembership<LeaderTerm, Membership>;
 
 /// What a snapshot contains.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderTerm, u64, ()>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderTerm, Membership>;
 
 /// The log id of a term and an index.
 #[must_use]

@@ -1,7 +1,7 @@
 //! A leader's stream of appends to one follower.
 //!
-//! It decides when each request is sent, and what a response confirms. [`Followers`] and [`Backlog`] decide whether the
-//! follower can wait.
+//! It decides when each request is sent. [`Followers`] and [`Backlog`] decide whether the follower can wait. Requests may be
+//! merged or superseded, because openraft dates a response by the first request that reached its log position.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,10 +18,7 @@ use polyfs_net::conn::{Appended, Channel, Conn, Peer};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendHead, Ends, Message, Refused};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::limits::{
-    ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
-    SEND_QUEUE_BYTES_MAX,
-};
+use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE, SEND_QUEUE_BYTES_MAX};
 use polyfs_schema::raft::PayloadSource;
 use polyfs_store::wal::Pressure;
 
@@ -33,7 +30,6 @@ use super::{
 };
 use crate::alarm::Alarm;
 use crate::batch_timers::BatchTimers;
-use crate::confirmations::Confirmations;
 use crate::followers::{Electorate, Followers, StreamId};
 use crate::leader_contact::LeaderContact;
 use crate::log_driver::SharedLog;
@@ -131,12 +127,13 @@ pub(super) struct AppendStream<R: Runtime, S> {
     id: StreamId,
     followers: Arc<Mutex<Followers>>,
     leader_contact: Arc<LeaderContact>,
-    confirmations: Arc<Confirmations>,
     /// When the stream was last checked for progress.
     checked: <R::Async as AsyncRuntime>::Instant,
     /// Consecutive checks that found none.
     stalled_checks: u32,
     input: Option<S>,
+    /// It has had more than one request.
+    is_pipeline: bool,
     /// As of the last response.
     timers: BatchTimers,
     /// Set while no input is read, so that entries accumulate into one request.
@@ -154,39 +151,9 @@ pub(super) struct AppendStream<R: Runtime, S> {
     commit_sent: Option<(Option<LogId>, <R::Async as AsyncRuntime>::Instant)>,
     /// The send time of each request in flight.
     sent: VecDeque<<R::Async as AsyncRuntime>::Instant>,
-    probes: PendingProbes<<R::Async as AsyncRuntime>::Instant>,
     alarm: Alarm<R::Async>,
     ready: VecDeque<AppendItem<R>>,
     ended: bool,
-}
-
-/// The empty requests that openraft expects a response to, sent or not: the log position and creation time of each.
-struct PendingProbes<I>(VecDeque<(Option<LogId>, I)>);
-
-impl<I: PartialOrd> PendingProbes<I> {
-    fn push(&mut self, end: Option<LogId>, now: I) {
-        match self.0.back_mut() {
-            Some(last) if last.0 == end => last.1 = now,
-            _ => self.0.push_back((end, now)),
-        }
-    }
-
-    /// Whether openraft may see a response that matches up to `matching` and confirms the leader until `reach`.
-    /// openraft credits it to every request with that log position, even a later one, and serves reads and leases on
-    /// that basis. A withheld response is covered by the response to the later request.
-    fn answered(&mut self, matching: Option<LogId>, reach: I) -> bool {
-        let covered = self
-            .0
-            .iter()
-            .take_while(|(end, _)| *end <= matching)
-            .count();
-        let is_old = self.0.range(..covered).any(|(_, made)| *made > reach);
-        if is_old {
-            return false;
-        }
-        self.0.drain(..covered);
-        true
-    }
 }
 
 /// When a delayed stream next checks whether it is needed, and when the delay ends.
@@ -226,10 +193,10 @@ where
             id: network.followed(),
             followers: Arc::clone(&network.followers),
             leader_contact: Arc::clone(&network.leader_contact),
-            confirmations: Arc::clone(&network.confirmations),
             checked: <R::Async as AsyncRuntime>::Instant::now(),
             stalled_checks: 0,
             input: Some(input),
+            is_pipeline: false,
             timers: BatchTimers::SHORTEST,
             resting: None,
             sent_bulk: None,
@@ -238,7 +205,6 @@ where
             held: None,
             commit_sent: None,
             sent: VecDeque::new(),
-            probes: PendingProbes(VecDeque::new()),
             alarm: Alarm::default(),
             ready: VecDeque::new(),
             ended: false,
@@ -254,8 +220,8 @@ where
                 return Some(item);
             }
             // The output must end when the input has, or the group keeps its leader and never commits.
-            let all_sent = self.input.is_none() && self.held.is_none() && self.backlog.is_empty();
-            if self.ended || (all_sent && self.deferred.is_none() && self.sent.is_empty()) {
+            let all_sent = self.input.is_none() && self.deferred.is_none();
+            if self.ended || (all_sent && self.sent.is_empty()) {
                 return None;
             }
             if let Err(why) = self.step().await {
@@ -299,8 +265,10 @@ where
             Select3::First(None) => Err("the connection failed"),
             Select3::Second(Some(request)) => self.requested(request),
             Select3::Second(None) => {
+                // openraft ends the input after a probe, its only request, and when it no longer wants the results.
+                self.ended = self.is_pipeline;
                 self.input = None;
-                self.send_held()
+                Ok(())
             }
             Select3::Third(()) if answer_by.is_some_and(|by| by <= wake) => self.check_progress(),
             Select3::Third(()) if look.is_some_and(|look| look <= wake) => {
@@ -349,7 +317,7 @@ where
     /// Sends what the backlog has, once it can wait no longer.
     fn send_backlog(&mut self) -> Result<(), &'static str> {
         if self.backlog.waits() {
-            let is_spare = self.input.is_some() && self.is_spare();
+            let is_spare = self.is_spare();
             let now = self.log.runtime().now().mono;
             self.backlog
                 .review(now, self.state.applied_index(), is_spare);
@@ -406,16 +374,6 @@ where
                 let to = self.sender.ends.to;
                 followers.acknowledged.note(to, self.vote, matching);
             }
-            // The confirmation is also reused for later reads.
-            let mut reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
-            if took >= DISTANT && round_trip >= DISTANT {
-                // Withholding it would cost most commits a second round trip.
-                self.confirmations.note_provisional(now);
-                reach = sent + took;
-            }
-            if !self.probes.answered(result.ok().flatten(), reach) {
-                return Ok(());
-            }
         }
         self.ended = result.is_err();
         self.ready.push_back(stream_result::<R>(result));
@@ -423,10 +381,7 @@ where
     }
 
     fn requested(&mut self, request: Request<R>) -> Result<(), &'static str> {
-        if request.entries.is_empty() {
-            let now = <R::Async as AsyncRuntime>::Instant::now();
-            self.probes.push(request.prev_log_id, now);
-        }
+        self.is_pipeline = true;
         if !self.backlog.is_empty() || self.begins_backlog(&request) {
             assert_eq!(
                 request.vote, self.vote,
@@ -585,30 +540,5 @@ trait NowPlus: Sized {
 impl<I: openraft_rt::Instant> NowPlus for I {
     fn now_plus(span: Duration) -> Self {
         I::now() + span
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::PendingProbes;
-    use crate::types::log_id;
-    use std::collections::VecDeque;
-
-    /// openraft credits a response to all requests whose log position it reaches.
-    #[test]
-    fn a_response_is_withheld_if_it_would_confirm_a_later_request() {
-        let end = |index| Some(log_id(1, index));
-        let mut probes = PendingProbes(VecDeque::new());
-        assert!(probes.answered(end(3), 1), "nothing was asked");
-        probes.push(end(4), 10);
-        assert!(probes.answered(end(3), 20), "it does not reach so far");
-        assert!(probes.answered(end(4), 20), "it was sent after that");
-        probes.push(end(5), 30);
-        probes.push(end(5), 40);
-        probes.push(end(6), 50);
-        assert!(!probes.answered(end(5), 35), "the second came since");
-        assert!(!probes.answered(end(5), 36), "and still waits");
-        assert!(probes.answered(end(5), 40), "its own answer");
-        assert!(!probes.answered(end(9), 35), "so did the third");
     }
 }

@@ -57,6 +57,18 @@ impl<R: Runtime> Drop for Wait<'_, R> {
 }
 
 impl<R: Runtime> GroupState<R> {
+    /// Loads the next entry to apply, if the log has deferred it.
+    pub(super) async fn loaded(
+        &self,
+        next: io::Result<EntryResponder<TypeConfig<R>>>,
+    ) -> io::Result<EntryResponder<TypeConfig<R>>> {
+        let (mut entry, responder) = next?;
+        let log = GroupLog::new(self.log.clone(), self.group);
+        let loaded = log.load_deferred(&mut entry).await;
+        self.not_ended().and(loaded)?;
+        Ok((entry, responder))
+    }
+
     /// Applies entries as they enter the log's index. Those in it must not wait for the others, since applying them is
     /// what frees space.
     pub(super) async fn apply_batch(

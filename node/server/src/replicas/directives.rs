@@ -363,8 +363,7 @@ impl<R: Runtime> Directives<R> {
         }
         // Raft would let a demoted leader go on leading.
         let retains = demotes && voters.contains(&leader.id());
-        let raft = leader.raft();
-        self.await_change(&leader, raft.change_membership(goal, retains))
+        self.await_change(&leader, leader.change_voters(goal, retains))
             .await;
     }
 

@@ -244,7 +244,7 @@ impl Known {
                 (
                     metrics.state.is_leader(),
                     metrics.vote.leader_id.term,
-                    membership.learner_ids().next().is_some(),
+                    membership.non_write_voter_ids().next().is_some(),
                 )
             };
             if !leads {
