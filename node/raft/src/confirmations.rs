@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::limits::RAFT_ELECTION_MAX;
 use polyfs_schema::time::Instant;
@@ -31,6 +31,8 @@ struct State {
     stamps: u64,
     /// The term and stamp of the latest heartbeat that each follower accepted.
     accepted: SortedMap<ReplicaId, (u64, Stamp)>,
+    /// The followers whose latest heartbeat has failed.
+    failing: SortedSet<ReplicaId>,
     /// When openraft last got a provisional acknowledgement.
     provisional: Option<Instant>,
     waiting: Vec<oneshot::Sender<()>>,
@@ -50,18 +52,21 @@ impl Confirmations {
         let mut state = self.0.lock();
         let latest = state.accepted.entry(follower).or_insert((term, sent));
         *latest = (term, sent).max(*latest);
+        state.failing.remove(&follower);
         state.waiting.clear();
     }
 
     /// A heartbeat failed. The next one is not acknowledged provisionally, so openraft learns why.
     pub(super) fn failed(&self, follower: ReplicaId) {
-        self.0.lock().accepted.remove(&follower);
+        self.0.lock().failing.insert(follower);
     }
 
     /// Whether the follower accepted a heartbeat of `term` that was sent after `since`.
     pub(super) fn is_following(&self, follower: ReplicaId, term: u64, since: Instant) -> bool {
-        let latest = self.0.lock().accepted.get(&follower).copied();
-        latest.is_some_and(|(of, sent)| of == term && sent.at > since)
+        let state = self.0.lock();
+        let latest = state.accepted.get(&follower);
+        latest.is_some_and(|(of, sent)| *of == term && sent.at > since)
+            && !state.failing.contains(&follower)
     }
 
     /// Must be called before openraft gets a provisional acknowledgement.
@@ -71,8 +76,36 @@ impl Confirmations {
 
     /// Whether openraft may have confirmed this read with a provisional acknowledgement.
     pub(super) fn is_provisional(&self, read: Stamp) -> bool {
+        self.was_provisional_since(read.at)
+    }
+
+    /// Whether openraft may have had a provisional acknowledgement that counts at `since` or later.
+    pub(super) fn was_provisional_since(&self, since: Instant) -> bool {
         let latest = self.0.lock().provisional;
-        latest.is_some_and(|at| read.at < at + RAFT_ELECTION_MAX)
+        latest.is_some_and(|at| since < at + RAFT_ELECTION_MAX)
+    }
+
+    /// The latest time since which a majority of each set of voters has confirmed the leader of `term`.
+    pub(super) fn confirmed_at(
+        &self,
+        leader: ReplicaId,
+        term: u64,
+        voters: &[BTreeSet<u64>],
+        now: Instant,
+    ) -> Option<Instant> {
+        let state = self.0.lock();
+        let confirmed = |voter: &u64| match state.accepted.get(&ReplicaId(*voter)) {
+            _ if *voter == leader.0 => Some(now),
+            latest => latest
+                .filter(|(of, _)| *of == term)
+                .map(|(_, sent)| sent.at),
+        };
+        let by_majority = |set: &BTreeSet<u64>| {
+            let mut times = Vec::from_iter(set.iter().map(confirmed));
+            times.compact_sort_by_key(|at| std::cmp::Reverse(*at));
+            *times.get(set.len() / 2)?
+        };
+        voters.iter().map(by_majority).min()?
     }
 
     /// Waits until a majority of each set of voters has confirmed the leader of `term` since `read`.

@@ -156,6 +156,20 @@ impl<R: Runtime> GroupLog<R> {
         }
     }
 
+    /// The saved commit index.
+    fn committed(&self) -> io::Result<Option<LogId>> {
+        let committed = self.state().committed;
+        committed.map(|bytes| decode_id(&bytes)).transpose()
+    }
+
+    /// Reports that a leader contradicts a committed entry.
+    fn diverged(&self, index: u64) -> io::Error {
+        let reason = format!("a leader tried to overwrite committed entry {index}");
+        let health = self.shared.health();
+        health.diverged(self.group, None, reason.clone());
+        io::Error::other(reason)
+    }
+
     fn purged_id(&self) -> Option<LogId> {
         decode_id(&self.state().purged?.1).ok()
     }
@@ -417,8 +431,7 @@ impl<R: Runtime> GroupLog<R> {
     /// # Errors
     /// When the log can't be read.
     pub async fn in_force(&self, applied: &StoredMembership) -> Result<Vec<Membership>, io::Error> {
-        let committed = self.state().committed.map(|bytes| decode_id(&bytes));
-        let committed = committed.transpose()?.map_or(0, |id| id.index());
+        let committed = self.committed()?.map_or(0, |id| id.index());
         let mut memberships = vec![applied.membership().clone()];
         let mut next = applied.log_id().map_or(0, |id| id.index() + 1);
         loop {
@@ -586,10 +599,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
         if self.committed_unknown {
             return Ok(None);
         }
-        self.state()
-            .committed
-            .map(|bytes| decode_id(&bytes))
-            .transpose()
+        self.committed()
     }
 
     async fn append<I>(
@@ -611,7 +621,13 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
                 payload,
             }
         };
-        let entries = entries.into_iter().map(split).collect();
+        let entries: Vec<_> = entries.into_iter().map(split).collect();
+        if self.committed_unknown
+            && let Some(first) = entries.first()
+            && Some(first.index) <= self.committed()?.min(self.last_id()).map(|id| id.index())
+        {
+            return Err(self.diverged(first.index));
+        }
         let appended = self
             .shared
             .append(self.group, entries, Waiter::Flushed(callback));
@@ -619,18 +635,14 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let from_index = last.map_or(0, |id| id.index() + 1);
-        let committed = self
-            .state()
-            .committed
-            .map(|bytes| decode_id(&bytes))
-            .transpose()?;
-        if committed.is_some_and(|id| id.index() >= from_index) {
-            let reason = format!("a leader tried to overwrite committed entry {from_index}");
-            self.shared
-                .health()
-                .diverged(self.group, None, reason.clone());
-            return Err(io::Error::other(reason));
+        let mut from_index = last.map_or(0, |id| id.index() + 1);
+        if let Some(committed) = self.committed()?.filter(|id| id.index() >= from_index) {
+            if !self.committed_unknown {
+                return Err(self.diverged(from_index));
+            }
+            // Before it installs a snapshot, openraft drops all that it does not know to be committed. Its purge then
+            // removes the entries that are kept here. If it appends in their place instead, `append` fails.
+            from_index = committed.index() + 1;
         }
         let indexed = {
             let mut log_state = self.shared.log_state();

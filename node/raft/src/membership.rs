@@ -27,10 +27,12 @@ impl<R: Runtime> Replica<R> {
                 last_membership_log_id,
             }]
         };
-        let mut last = *current.log_id();
-        if let [voters] = &current.get_joint_config()[..]
-            && *voters != goal
-        {
+        let (mut last, configs) = (*current.log_id(), current.get_joint_config());
+        if configs.last() != Some(&goal) {
+            // An earlier leader may have appended its end, and the voters of two different ends need not intersect.
+            let [voters] = &configs[..] else {
+                return Err("a change to other voters is unfinished".into());
+            };
             let members = BTreeSet::from_iter(current.nodes().map(|(id, ())| *id));
             let joint = Membership::new(vec![voters.clone(), goal.clone()], members);
             let joint = joint.map_err(|error| error.to_string())?;

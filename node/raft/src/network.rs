@@ -441,7 +441,12 @@ impl<R: Runtime> Network<R> {
         let Ok(memberships) = memberships else {
             return false;
         };
-        let voters = memberships.iter().flat_map(Membership::voter_ids);
+        // openraft asks only the voters of the last membership. Every change is joint, so they include a majority of
+        // one half of the membership before.
+        let voters = memberships
+            .last()
+            .into_iter()
+            .flat_map(Membership::voter_ids);
         let others = voters.map(ReplicaId).filter(|id| *id != self.ends.from);
         let is_unanimous = self.ballot.unanimity(round, others.collect()).await;
         if is_unanimous && is_binding {

@@ -436,20 +436,36 @@ impl<R: Runtime> Replica<R> {
     pub fn lag(&self, now: Instant, is_connected: bool) -> Option<Duration> {
         let (term, index) = self.state.applied_entry();
         if self.is_leader() && term == self.term() {
+            let age = self.confirmation_age(term, now);
             // No successor is elected within the leader lease.
-            if self.has_quorum_within(RAFT_ELECTION_MIN) {
+            if age.is_some_and(|age| age < RAFT_ELECTION_MIN) {
                 return Some(Duration::ZERO);
             }
             if self.is_quiet() && is_connected {
                 return Some(RAFT_ELECTION_MIN);
             }
-            let acknowledged = self.metrics().borrow_watched().last_quorum_acked;
-            return acknowledged.map(|at| at.into_inner().elapsed());
+            return age;
         }
         if self.is_quiet() && self.has_live_leader(now) {
             return Some(RAFT_ELECTION_MIN);
         }
         Some(now.since(self.leader_contact.caught_up_at(index)?))
+    }
+
+    /// The age of the last message of `term` that a quorum has really acknowledged to this leader.
+    fn confirmation_age(&self, term: u64, now: Instant) -> Option<Duration> {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let voters = metrics.membership_config.get_joint_config();
+        let counted = metrics
+            .last_quorum_acked
+            .map(|at| at.into_inner().elapsed());
+        let counted = counted.filter(|age| !self.confirmations.was_provisional_since(now - *age));
+        let confirmed = self.confirmations.confirmed_at(self.id, term, voters, now);
+        counted
+            .into_iter()
+            .chain(confirmed.map(|at| now.since(at)))
+            .min()
     }
 
     /// Its last applied entry, and the voters as of that entry.
@@ -614,6 +630,9 @@ impl<R: Runtime> Replica<R> {
         mut request: AppendEntriesRequest<TypeConfig<R>>,
         acknowledged: Option<LogId>,
     ) -> Result<RaftReply, Refused> {
+        if self.state.refuses_append(request.last_log_id()) {
+            return Err(Refused::Overloaded);
+        }
         self.hold
             .note_commit(request.vote.leader_id.term, request.leader_commit);
         request.leader_commit = self.state.to_apply(request.leader_commit);
@@ -643,8 +662,8 @@ impl<R: Runtime> Replica<R> {
         let (hold, leader_contact) = (Arc::clone(&self.hold), Arc::clone(&self.leader_contact));
         let promised = Arc::new(Mutex::new(None));
         let latest = Arc::clone(&promised);
-        let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
-        let (requests, is_overloaded) = until_overloaded(requests, log.clone(), group);
+        let (log, follower) = (self.state.log.clone(), self.clone());
+        let (requests, is_overloaded) = until_overloaded(requests, self.state.clone());
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
             let (term, now) = (request.vote.leader_id.term, log.runtime().now().mono);

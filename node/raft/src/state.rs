@@ -622,6 +622,12 @@ impl<R: Runtime> GroupState<R> {
         self.log.to_apply(self.group, committed)
     }
 
+    /// Whether an append that ends with `last` must be refused, because it could change the base of an offered difference.
+    /// Withholding its commit index is not enough: openraft remembers an earlier one.
+    pub(super) fn refuses_append(&self, last: Option<LogId>) -> bool {
+        self.gate.is_offered() && last > self.record.lock().applied
+    }
+
     /// Whether it failed to open because the disk is full.
     pub(super) fn lacks_space(&self) -> bool {
         self.lacks_space.load(Ordering::Acquire)

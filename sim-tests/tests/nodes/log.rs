@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use openraft::RaftLogReader;
-use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::storage::{IOFlushed, RaftLogStorage, StorageHelper};
 use polyfs_memory_disk::MemoryDir;
 use polyfs_net::replica::{Vote, log_id};
 use polyfs_raft::log::GroupLog;
@@ -16,7 +17,8 @@ use polyfs_schema::ids::GroupId;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal::{self, LogConfig, Pressure};
 
-use crate::nodes::support::cluster::{leave_free, store_config};
+use crate::nodes::support::cluster::{Cluster, leave_free, store_config};
+use crate::nodes::support::masterless::GROUP;
 use crate::nodes::support::{Fabric, data_dir, disk, once, restarted, time};
 
 const BUSY: GroupId = GroupId(1);
@@ -311,5 +313,61 @@ fn a_log_grows_again_when_the_disk_has_space() {
             assert_eq!(durable.await, Ok(Ok(true)), "{segments_spare} spare");
             assert_eq!(shared.pressure(), Pressure::None, "{segments_spare} spare");
         }
+    });
+}
+
+/// As after `state.redb` was restored alone. The log has no commit index that would show the gap.
+#[test]
+fn a_state_that_is_older_than_the_purged_entries_is_refused() {
+    once(async || {
+        let cluster = Cluster::masterless(1).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.converge().await;
+        let replica = cluster.nodes[&1].replica(GROUP).expect("it runs");
+        let mut state = replica.state().clone();
+        let applied = state.record().applied.expect("it has applied");
+        let (term, index) = (applied.committed_leader_id().term, applied.index());
+        let mut log = GroupLog::new(open(&disk(1), 1), GROUP);
+        log.save_vote(&Vote::new(term, 11)).await.unwrap();
+        append(&mut log, entries(term, 0..index + 10, 1)).await;
+        for (purged, is_valid) in [(index, true), (index + 1, false)] {
+            time::sleep(Duration::from_secs(1)).await;
+            log.purge(log_id(term, purged)).await.unwrap();
+            let mut storage = StorageHelper::new(&mut log, &mut state);
+            assert_eq!(storage.get_initial_state().await.is_ok(), is_valid);
+        }
+    });
+}
+
+/// Before it installs a snapshot that conflicts with the log, openraft truncates from the commit index that it knows.
+#[test]
+fn committed_entries_that_raft_was_not_told_of_are_kept_and_never_overwritten() {
+    once(async || {
+        let mut log = GroupLog::new(open(&disk(1), 1), BUSY).with_committed_unknown();
+        append(&mut log, entries(1, 0..6, 100)).await;
+        time::sleep(Duration::from_secs(1)).await;
+        log.save_committed(Some(log_id(1, 3))).await.unwrap();
+        // The commit index is written with the next batch.
+        append(&mut log, entries(1, 6..7, 100)).await;
+        time::sleep(Duration::from_secs(1)).await;
+        let truncated = log.truncate_after(Some(log_id(1, 1))).await;
+        truncated.expect("the replica has not diverged");
+        assert_eq!(terms(&mut log).await, [(0, 1), (1, 1), (2, 1), (3, 1)]);
+        let overwritten = log.append(entries(2, 2..3, 100), IOFlushed::noop()).await;
+        assert!(overwritten.is_err(), "now it has");
+    });
+}
+
+/// openraft keeps a thousand of them while an apply waits.
+#[test]
+fn entries_that_wait_to_be_applied_hold_no_large_payloads() {
+    once(async || {
+        let mut log = GroupLog::new(open(&disk(1), 1), BUSY);
+        append(&mut log, entries(1, 0..4, 1 << 20)).await;
+        time::sleep(Duration::from_secs(1)).await;
+        append(&mut log, entries(1, 4..8, 1 << 20)).await;
+        let ahead: Vec<_> = log.entries_stream(0..8).await.collect().await;
+        let bytes = ahead.iter().flatten().map(polyfs_raft::types::entry_bytes);
+        assert_eq!(Vec::from_iter(bytes), [0; 8]);
     });
 }

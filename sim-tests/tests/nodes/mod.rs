@@ -38,6 +38,7 @@ mod outside;
 mod pacing;
 mod policies;
 mod pool_life;
+mod raft_contract;
 mod reads;
 mod recovery;
 mod refusals;
