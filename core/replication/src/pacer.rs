@@ -41,7 +41,7 @@ pub enum Need {
 pub enum Progress {
     /// It elects a leader, or replicates.
     Working,
-    /// It has finished, and still has its Raft instance.
+    /// It has finished, and has yet to hibernate.
     Finished,
     /// It has hibernated, or is gone.
     Released,

@@ -145,7 +145,7 @@ impl ReplicaStatus {
             && self.has_applied_all()
     }
 
-    /// Whether a quiescent replica may drop its Raft instance, once its log is durable. Raft would forget a leadership transfer.
+    /// Whether a quiescent replica may hibernate, once its log is durable. A leadership transfer must end first.
     #[must_use]
     pub fn may_hibernate(&self, quiescent_since: Instant, now: Instant) -> bool {
         now.since(quiescent_since) >= HIBERNATE_AFTER && self.is_at_rest()
