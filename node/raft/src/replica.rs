@@ -238,7 +238,6 @@ impl<R: Runtime> Replica<R> {
         let now = context.runtime.now().mono;
         let guarded = !(is_new || alone || planted!("votes_after_restart"));
         let no_votes_before = if guarded { settled } else { now };
-        let runtime = context.runtime.clone();
         let inbound = Arc::new(Inbound::new(&state));
         Ok(Self {
             group,
@@ -246,7 +245,7 @@ impl<R: Runtime> Replica<R> {
             consensus: Arc::new(consensus),
             state,
             inbound,
-            runtime,
+            runtime: context.runtime.clone(),
             no_votes_before,
             hold,
             fork_guard,
