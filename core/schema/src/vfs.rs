@@ -327,6 +327,8 @@ pub struct CallContext {
     pub copy_from: Option<CopySource>,
     /// A [`Call::Lookup`] or [`Call::GetAttr`] may miss what other mounts have yet to commit, and so disturbs none of them.
     pub is_passive: bool,
+    /// A [`Call::Write`] fails with `Exists`, and changes nothing, unless its offset is the file's size.
+    pub expects_end: bool,
 }
 
 /// The position in an open file from which a copy reads.

@@ -206,6 +206,26 @@ fn a_whiteout_takes_the_old_name_only_if_the_rename_succeeds() {
 }
 
 #[test]
+fn a_write_that_expects_the_end_replaces_nothing() {
+    let cluster = &mut setup();
+    let (Attr { ino, .. }, handle) = create(cluster, "f", true).unwrap();
+    let context = CallContext {
+        expects_end: true,
+        ..CallContext::default()
+    };
+    let mut write = |offset, data: &'static str| {
+        let write = calls::write((ino, handle), Some(offset), data.into());
+        cluster.with_context(context).call(write).map(drop)
+    };
+    assert_eq!(write(0, "one"), Ok(()));
+    assert_eq!(write(2, "early"), Err(FsError::Exists));
+    assert_eq!(write(4, "late"), Err(FsError::Exists));
+    assert_eq!(write(3, "two"), Ok(()));
+    let content = calls::data(cluster.call(calls::read((ino, handle), 0, 99)));
+    assert_eq!(content, "onetwo");
+}
+
+#[test]
 fn one_unprivileged_write_in_a_batch_clears_set_id_bits() {
     let cluster = &mut setup();
     let (Attr { ino, .. }, handle) = create(cluster, "f", true).unwrap();
@@ -219,11 +239,8 @@ fn one_unprivileged_write_in_a_batch_clears_set_id_bits() {
             let write = calls::write((ino, handle), None, "x".into());
             cluster
                 .with_context(CallContext {
-                    is_passive: false,
-                    copy_from: None,
-                    umask: 0,
-                    temporary: false,
                     keeps_set_id,
+                    ..CallContext::default()
                 })
                 .call(write)
                 .unwrap();

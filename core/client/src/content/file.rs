@@ -154,6 +154,7 @@ impl FileState {
         self.writers = self.writers.saturating_sub(u32::from(flags.write));
         if self.writers == 0 {
             self.unmapped();
+            self.own_writes.is_mapped = false;
             self.rewritten &= !flags.write;
         }
     }
@@ -176,6 +177,15 @@ impl FileState {
         let min_lease = needs.max(Some(self.min_lease()));
         let held = self.lease.held;
         held.is_some_and(|held| Some(held.kind) >= min_lease && now < held.until)
+    }
+
+    /// Whether a recall has stopped the calls that need `kind`.
+    pub(super) fn is_leaving(&self, kind: LeaseKind) -> bool {
+        self.lease.recall.is_some_and(|recall| {
+            recall.stage == RecallStage::Draining
+                && (recall.want == RecallKind::Release
+                    || (recall.want == RecallKind::Share && kind == LeaseKind::Exclusive))
+        })
     }
 
     /// Whether the lease may be used now for something that needs `kind`.

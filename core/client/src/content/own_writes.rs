@@ -1,6 +1,7 @@
 //! Keeps the kernel's pages of a file across the mount's own buffered writes (P11).
 //!
-//! The kernel drops all pages when it learns a new mtime, although it has put those writes into them itself. So it keeps
+//! The kernel drops all pages when it learns a new mtime, although those writes are in them, or the mount has dropped the pages
+//! that lack them. So it keeps
 //! getting the mtime from before them, until the content changes in any other way. If it never stored that mtime, it drops the
 //! pages once, as it would have anyway.
 
@@ -30,6 +31,8 @@ pub(super) struct OwnWrites {
     requests: u64,
     /// A program has read through the page cache under this lease.
     is_read: bool,
+    /// A mapping has been written back, and may still exist. Dropping a page would lose a direct read into it.
+    pub(super) is_mapped: bool,
     permissions: Option<Permissions>,
     /// The kernel may lack a size or permissions that its own writes did not cause, so it must store every reply.
     may_lack_attrs: bool,
@@ -46,7 +49,7 @@ impl OwnWrites {
         self.held_mtime.is_some()
     }
 
-    /// The kernel has put a write into its pages. `mtime` is the file's before that.
+    /// A write leaves no stale page in the kernel. `mtime` is the file's before that.
     pub(super) fn on_cached_write(&mut self, mtime: Timestamp) {
         self.held_mtime.get_or_insert(mtime);
         self.requests = 0;
@@ -72,8 +75,9 @@ impl OwnWrites {
         self.is_read |= request == AttrRequest::Read;
         self.may_lack_attrs |=
             *self.permissions.get_or_insert(permissions(attr)) != permissions(attr);
-        self.requests += 1;
-        let pays = self.is_read && self.requests <= REQUESTS_MIN + attr.size / PAGE_BYTES as u64;
+        self.requests += u64::from(!self.is_mapped || request == AttrRequest::Read);
+        let is_used = self.is_read || self.is_mapped;
+        let pays = is_used && self.requests <= REQUESTS_MIN + attr.size / PAGE_BYTES as u64;
         match (self.held_mtime.filter(|_| pays), request) {
             (Some(mtime), AttrRequest::Read | AttrRequest::Entry) => AttrReply::WithMtime(mtime),
             (Some(_), AttrRequest::Stat) if !self.may_lack_attrs => AttrReply::Unstored,

@@ -52,6 +52,8 @@ pub(crate) fn version(
         attr: deferred.cloned().or_else(latest)?,
         generation: file.pages.generation,
         is_leased: deferred.is_some() || file.allows(LeaseKind::Shared, now),
+        accepts_writes: deferred.is_some()
+            || (file.allows(LeaseKind::Exclusive, now) && !file.is_leaving(LeaseKind::Exclusive)),
     })
 }
 
@@ -127,13 +129,13 @@ pub(super) fn mark_stale(files: &mut ContentCache, ino: Ino) {
     file.own_writes.on_stale(is_open);
 }
 
-/// A write is about to be buffered. Unless it `is_cached` in the kernel's pages, its mtime makes the kernel drop them.
-pub(super) fn on_write(files: &mut ContentCache, env: &Env, ino: Ino, is_cached: bool) {
+/// A write is about to be buffered. Unless it `keeps_pages`, its mtime makes the kernel drop them.
+pub(super) fn on_write(files: &mut ContentCache, env: &Env, ino: Ino, keeps_pages: bool) {
     let file = &files.by_ino[&ino];
     // A write makes the kernel ignore a concurrent reply, which may be the one that drops stale pages.
     let told = file.pages.told_stale;
     let may_be_stale = file.pages.stale || told.is_some_and(|told| env.now.mono <= told + TOLD);
-    let keeps = is_cached && !may_be_stale;
+    let keeps = keeps_pages && !may_be_stale;
     let before = file.content.latest().filter(|_| keeps).cloned();
     match before.map(|attr| files.with_dirty(env, attr).mtime) {
         Some(mtime) => files.file(ino).own_writes.on_cached_write(mtime),

@@ -16,7 +16,6 @@ use polyfs_schema::vfs::{Handle, Reply};
 use super::context::ContentContext;
 use super::file::SyncWaiter;
 use super::job::Finish;
-use super::lease_state::RecallStage;
 use super::queued::ContentCall;
 use super::write::Started;
 use super::{
@@ -91,12 +90,7 @@ fn run_queue(cx: &mut ContentContext<'_>, ino: Ino) -> Option<LeaseKind> {
             return want;
         };
         let need = call.needs().max(file.min_lease());
-        let leaves = file.lease.recall.is_some_and(|recall| {
-            recall.stage == RecallStage::Draining
-                && (recall.want == RecallKind::Release
-                    || (recall.want == RecallKind::Share && need == LeaseKind::Exclusive))
-        });
-        if leaves || !file.allows(need, now) {
+        if file.is_leaving(need) || !file.allows(need, now) {
             want = want.max(Some(need));
             index += 1;
             continue;

@@ -76,6 +76,10 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
         return Started::Yes;
     }
     let at = offset.unwrap_or(file.content.size);
+    if at != file.content.size && cx.env.context(*id).expects_end {
+        replies::send(cx, *id, Err(FsError::Exists));
+        return Started::Yes;
+    }
     let len = u64::try_from(data.len()).expect("a length fits u64");
     let Some(end) = at.checked_add(len).filter(|end| *end <= FILE_BYTES_MAX) else {
         replies::send(cx, *id, Err(FsError::TooLarge));
@@ -86,7 +90,9 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
         replies::send(cx, *id, Ok(reply));
         return Started::Yes;
     }
-    pages::on_write(cx.files, cx.env, ino, offset.is_some() && !flags.direct);
+    file.own_writes.is_mapped |= *mapped;
+    let keeps_pages = *mapped || (offset.is_some() && !flags.direct);
+    pages::on_write(cx.files, cx.env, ino, keeps_pages);
     cx.files.writes += 1;
     cx.files.unsaved.touch(ino);
     let batch_bytes = WRITE_BACK_SOON.min(cx.requests.buffer_limit() / 4);

@@ -42,6 +42,8 @@ pub struct FileVersion {
     pub generation: u64,
     /// No other mount can change the content now.
     pub is_leased: bool,
+    /// A write needs no other lease than the one that the mount holds.
+    pub accepts_writes: bool,
 }
 
 /// Changes with every change of a directory or its entries, provided that it lies in one region.
