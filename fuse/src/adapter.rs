@@ -51,12 +51,19 @@ impl Adapter {
             readers: Arc::default(),
         }
     }
+
+    /// An unlock shows that its thread's append has returned, so the lease can follow the lock at once.
+    fn note_locking(&self, request: &Request, ino: INodeNo) {
+        let event = Event::Locking(Caller::from(request).through(None));
+        self.cx.pages.handle(self.cx.numbers.ino(ino), event);
+    }
 }
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        self.readers.negotiate(config);
-        self.cx.set_features(capabilities::negotiate(config));
+        let is_inherited = self.readers.negotiate(config);
+        let features = capabilities::negotiate(config, is_inherited);
+        self.cx.set_features(features);
         Ok(())
     }
 
@@ -662,6 +669,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let lock = (start, end, typ, pid);
+        self.note_locking(request, ino);
         self.cx
             .locks
             .set(request.into(), (ino, fh), lock_owner, lock, sleep, reply);
@@ -678,6 +686,7 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        self.note_locking(request, ino);
         self.cx
             .locks
             .flock(request.into(), (ino, fh), owner, (typ, pid), sleep, reply);

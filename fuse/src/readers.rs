@@ -36,7 +36,8 @@ pub(crate) struct Readers {
 
 impl Readers {
     /// INIT. Capabilities that an earlier worker negotiated stay in force, and some change the layout of requests.
-    pub(crate) fn negotiate(&self, config: &mut KernelConfig) {
+    /// Returns whether there was such a worker.
+    pub(crate) fn negotiate(&self, config: &mut KernelConfig) -> bool {
         let mut usable = config.capabilities();
         // fuser refuses this on a private mount, which a replayed INIT would not know.
         if config
@@ -49,11 +50,13 @@ impl Readers {
             minor: config.kernel_abi().1,
             capabilities: usable.bits(),
         };
-        if self.protocol.set(offer).is_err() {
+        let is_inherited = self.protocol.set(offer).is_err();
+        if is_inherited {
             for flag in InitFlags::from_bits_truncate(offer.capabilities) {
                 let _ = config.add_capabilities(flag);
             }
         }
+        is_inherited
     }
 
     /// DESTROY, or the end of the connection.

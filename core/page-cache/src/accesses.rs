@@ -68,6 +68,8 @@ pub(crate) struct Entry {
     pub(crate) size: u64,
     /// The running invalidation of the pages that it makes stale.
     pub(crate) repair: Option<JobId>,
+    /// It is a write that may be an append.
+    pub(crate) is_at_end: bool,
 }
 
 impl Entry {
@@ -119,6 +121,10 @@ impl<T> Accesses<T> {
 
     pub(crate) fn is_filling(&self) -> bool {
         self.running().any(|it| matches!(it, Access::Fill(_)))
+    }
+
+    pub(crate) fn is_appending(&self) -> bool {
+        self.running.iter().any(|entry| entry.is_at_end)
     }
 
     pub(crate) fn is_truncating(&self) -> bool {

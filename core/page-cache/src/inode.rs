@@ -8,12 +8,14 @@ mod rules;
 
 use alloc::vec::Vec;
 use core::ops::Range;
+use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
 use crate::accesses::Accesses;
+use crate::appends::Appends;
 use crate::inode_lock::InodeLock;
 use crate::mask::Mask;
 use crate::pages::Pages;
@@ -23,6 +25,9 @@ use crate::ranges::ALL;
 use crate::rollback::FailedWrites;
 use crate::size::{Bounds, KernelSize};
 use crate::waiter::Waiter;
+
+/// A request that was queued during an upgrade arrives within this time.
+const UPGRADE_TIME: Duration = Duration::from_secs(10);
 
 /// What is remembered of a file that is not in use.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +58,7 @@ pub(crate) struct Inode<T> {
     /// The permissions in the latest reply that the kernel had no reason to ignore.
     permissions: Option<(u16, u32, u32)>,
     handles: SortedMap<Handle, OpenMode>,
-    /// The handles that may write through the page cache.
+    /// The writable handles that [rely on the size](OpenMode::relies_on_size).
     writers: SortedSet<Handle>,
     size: KernelSize,
     lock: InodeLock,
@@ -63,10 +68,13 @@ pub(crate) struct Inode<T> {
     outdated_end: Option<u64>,
     /// Cached bytes beyond the kernel's size, which it may zero at any time. Their page is dropped before the size grows.
     beyond_end: Option<Mask>,
-    /// A mapping has been written back since the file was opened.
-    has_stores: bool,
     /// See [`crate::Permit::was_end_zeroed`].
     was_end_zeroed: bool,
+    /// Until then, the same may have happened under an earlier process.
+    end_inherited_until: Instant,
+    /// See [`Event::PrivilegesChecked`]. No request under the inode's lock has followed.
+    are_privileges_checked: bool,
+    appends: Appends,
     accesses: Accesses<T>,
     waiters: Vec<Waiter<T>>,
     purge: Purge,
@@ -91,8 +99,10 @@ impl<T> Inode<T> {
             pages,
             outdated_end: None,
             beyond_end: None,
-            has_stores: false,
             was_end_zeroed: false,
+            end_inherited_until: Instant(0),
+            are_privileges_checked: false,
+            appends: Appends::default(),
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
@@ -132,8 +142,37 @@ impl<T> Inode<T> {
         self.pages.may_cache(bytes) && self.can_dirty()
     }
 
-    pub(crate) const fn has_stores(&self) -> bool {
-        self.has_stores
+    /// Whether a mapping may store to the bytes from `offset` on while the inode's lock is held.
+    pub(crate) fn may_store_from(&self, offset: u64) -> bool {
+        self.can_dirty() && (!self.is_leased() || offset < self.file_size())
+    }
+
+    pub(crate) fn may_append_at(&self, offset: u64) -> bool {
+        self.appends.may_start_at(offset)
+    }
+
+    pub(crate) fn was_end_zeroed(&self, now: Instant) -> bool {
+        self.was_end_zeroed || now < self.end_inherited_until
+    }
+
+    /// No write is under way whose bytes were zeroed. A refresh may still truncate the page under the next one.
+    const fn forget_zeroed_end(&mut self) {
+        self.was_end_zeroed &= self.size.is_refreshing();
+        self.end_inherited_until = Instant(0);
+    }
+
+    /// The kernel's size. For an inherited file it is assumed to be the client's.
+    fn assumed_size(&self) -> Bounds {
+        match self.size.settled() {
+            Bounds { high: u64::MAX, .. } => Bounds::exactly(self.file_size()),
+            known => known,
+        }
+    }
+
+    /// A request has arrived that holds the inode's lock, and is no write.
+    const fn on_other_call(&mut self) {
+        self.appends.on_returned();
+        self.are_privileges_checked = false;
     }
 
     /// Whether a page may be written back after it has been dropped.
@@ -141,8 +180,13 @@ impl<T> Inode<T> {
         !cx.config.awaits_write_back && self.can_dirty()
     }
 
-    fn can_dirty(&self) -> bool {
+    pub(crate) fn can_dirty(&self) -> bool {
         self.handles.values().any(|mode| mode.can_dirty)
+    }
+
+    fn has_other_direct_writer(&self, own: Handle) -> bool {
+        let mut handles = self.handles.iter();
+        handles.any(|(handle, mode)| *handle != own && mode.writes_directly)
     }
 
     /// Whether attributes with this size change nothing in the kernel.
@@ -155,18 +199,23 @@ impl<T> Inode<T> {
     }
 
     pub(crate) fn rollback(&self, now: Instant, caller: Caller, size: u64) -> Rollback {
-        match caller.handle.and_then(|handle| self.handles.get(&handle)) {
-            Some(_) if self.failed_writes.explain(now, caller, size) => {
-                match size <= self.size.settled().high {
-                    true => Rollback::Likely,
-                    false => Rollback::Possible,
-                }
-            }
-            Some(mode) if mode.writes_directly => Rollback::Possible,
-            Some(_) if (self.size.visible()..=self.size.settled().high).contains(&size) => {
-                Rollback::Possible
-            }
-            Some(_) | None => Rollback::No,
+        let Some(mode) = caller.handle.and_then(|handle| self.handles.get(&handle)) else {
+            return Rollback::No;
+        };
+        let (has_failed, high) = (
+            self.failed_writes.explain(now, caller, size),
+            self.size.settled().high,
+        );
+        let is_unchecked = !self.are_privileges_checked;
+        if is_unchecked && has_failed && size <= high {
+            Rollback::Likely
+        } else if is_unchecked && self.may_append_at(size) {
+            Rollback::Possible
+        } else if has_failed || mode.writes_directly || (self.size.visible()..=high).contains(&size)
+        {
+            Rollback::Unlikely
+        } else {
+            Rollback::No
         }
     }
 
@@ -210,7 +259,8 @@ impl<T> Inode<T> {
         // The purge comes last, to see the pages that the steps above have added (rule 4).
         self.advance_purge(cx);
 
-        self.check_actions(&cx.out[first_action..]);
+        self.appends.note_size(self.assumed_size());
+        self.check_actions(cx.now, &cx.out[first_action..]);
     }
 
     fn on_event(&mut self, cx: &mut Context<'_, T>, content: Option<Content>, event: Event<T>) {
@@ -227,10 +277,23 @@ impl<T> Inode<T> {
                 }
                 self.handles.insert(handle, mode);
             }
-            Event::Writable(handle) => _ = self.writers.insert(handle),
+            Event::Writable(handle) => {
+                if self.writers.is_empty() && !self.has_other_direct_writer(handle) {
+                    self.appends.forget_ends();
+                }
+                if self
+                    .handles
+                    .get(&handle)
+                    .is_some_and(|it| it.relies_on_size())
+                {
+                    self.writers.insert(handle);
+                }
+            }
+            Event::InheritedZeroedEnd => self.end_inherited_until = cx.now + UPGRADE_TIME,
+            Event::Locking(caller) => self.appends.on_call_by(caller),
+            Event::PrivilegesChecked => self.are_privileges_checked = true,
             Event::Inherited(handle, mode) => {
-                self.writers
-                    .extend((!mode.writes_directly).then_some(handle));
+                self.writers.extend(mode.relies_on_size().then_some(handle));
                 self.size.include(0);
                 self.size.include(u64::MAX);
                 self.pages.on_filled(0, ALL);
@@ -239,6 +302,9 @@ impl<T> Inode<T> {
             Event::Released(handle) => {
                 self.handles.remove(&handle);
                 self.writers.remove(&handle);
+                if self.writers.is_empty() && !self.has_other_direct_writer(handle) {
+                    self.appends.on_returned();
+                }
                 let (thread, handle) = (0, Some(handle));
                 self.size
                     .confirm_by_caller(cx.now, Caller { thread, handle });
@@ -246,9 +312,14 @@ impl<T> Inode<T> {
             Event::Begin(id, caller, access, token) => self.begin(cx, id, caller, access, token),
             Event::Finish(id, outcome, token) => self.finish(cx, id, outcome, token),
             Event::Report(caller, report, token) => self.report(cx, caller, report, token),
-            Event::Purge => self.purge.request(),
+            Event::Purge => self.purge.request(cx.now, true),
+            Event::PurgeForUpgrade => self.purge.request(cx.now, false),
             Event::PurgeAcknowledged => self.purge.acknowledge(),
-            Event::Synced => self.was_end_zeroed &= self.size.is_refreshing(),
+            Event::Synced => {
+                self.forget_zeroed_end();
+                self.on_other_call();
+                self.appends.forget_ends();
+            }
             Event::Stalled(job) => {
                 if self.pages.on_stalled(job) {
                     self.on_repaired(job, false);
@@ -261,9 +332,14 @@ impl<T> Inode<T> {
             }
             Event::Raised => self.on_raised(),
             Event::Refreshed(found) => self.on_refreshed(found),
-            Event::InodeUnlocked => self.lock.on_ended(),
+            Event::InodeUnlocked => {
+                self.lock.on_ended();
+                if self.lock.has_failed() {
+                    self.appends.on_returned();
+                }
+            }
             Event::Tick => {
-                // O_TRUNC empties the kernel's file late, even if another thread has written since.
+                // With `FUSE_ATOMIC_O_TRUNC`, an open empties the kernel's file late, even if another thread has written since.
                 self.size.expire(cx.now);
                 // The client may have inherited an outdated size too.
                 let is_inherited = self.size.settled().high == u64::MAX;

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::mask::{Mask, unmask};
+use crate::mask::{Condition, Mask, unmask};
 use crate::port::{Action, Caller, JobId};
 use crate::ranges::{Ranges, intersection, overlap};
 
@@ -41,6 +41,8 @@ pub(crate) struct Job {
     pub(crate) awaits_readers: bool,
     /// See [`Action::DropPages`].
     pub(crate) drains: bool,
+    /// It has started with pages to drop, or a queue to drain, so it may wait for a request.
+    pub(crate) may_block: bool,
 }
 
 impl Job {
@@ -179,10 +181,19 @@ impl Pages {
         for (_, job) in &mut self.jobs {
             unmask(&mut job.masks, bytes);
         }
-        self.on_written_back(&self.covering(bytes));
-        // A page that is partly written does not become valid.
-        self.add(self.round_up(bytes.start)..self.round_down(bytes.end));
+        self.on_overwritten(bytes);
+        self.add(self.within(bytes));
         has_raced
+    }
+
+    /// The pages that a buffered write of these bytes makes valid.
+    const fn within(&self, bytes: &Range<u64>) -> Range<u64> {
+        bytes.start.next_multiple_of(self.page_bytes)..self.round_down(bytes.end)
+    }
+
+    /// A buffered write has replaced whole pages. A copy of any other may have been made after the kernel's wait for copies.
+    pub(crate) fn on_overwritten(&mut self, bytes: &Range<u64>) {
+        self.on_written_back(&self.within(bytes));
     }
 
     /// A thread is about to copy from cached pages.
@@ -196,11 +207,15 @@ impl Pages {
     }
 
     /// Starts an invalidation in a file of `size` bytes.
-    pub(crate) fn start<T>(&mut self, job: Job, size: u64, out: &mut Vec<Action<T>>) -> JobId {
+    pub(crate) fn start<T>(&mut self, mut job: Job, size: u64, out: &mut Vec<Action<T>>) -> JobId {
+        job.may_block = !job.ranges.is_empty() || job.tail.is_some() || job.drains;
         let mut has_padding = job.awaits_readers;
         for range in job.ranges.iter().chain(&job.tail) {
-            has_padding |= overlap(range, &self.around(size));
+            has_padding |= range.contains(&size);
             self.cached.remove(range);
+        }
+        if !job.is_purge {
+            self.cached.coarsen(RANGES_MAX);
         }
         let mut readers = job.threads.clone();
         if has_padding {
@@ -302,13 +317,21 @@ impl Pages {
     pub(crate) fn is_dropping_stale(&self) -> bool {
         self.jobs
             .iter()
-            .any(|(_, job)| !job.is_purge && job.threads.is_empty())
+            .any(|(_, job)| !job.is_purge && job.may_block)
+    }
+
+    /// Whether one of those has yet to drop a page with these bytes.
+    pub(crate) fn is_repairing(&self, bytes: &Range<u64>) -> bool {
+        let repairs = self.jobs.iter().filter(|(_, job)| !job.is_purge);
+        let mut pages = repairs.flat_map(|(_, job)| job.ranges.iter().chain(&job.tail));
+        pages.any(|pages| overlap(pages, bytes))
     }
 
     /// The stale bytes in the pages that are being dropped.
     pub(crate) fn stale(&self) -> impl Iterator<Item = Mask> {
         let repairs = self.jobs.iter().filter(|(_, job)| !job.is_purge);
-        repairs.flat_map(|(_, job)| job.masks())
+        let masks = repairs.flat_map(|(_, job)| job.masks());
+        masks.filter(|mask| !matches!(mask.condition, Condition::ChangedSince(_)))
     }
 
     /// The masks for a write-back of these bytes.

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_schema::planted;
-use polyfs_schema::vfs::Handle;
+use polyfs_schema::vfs::{Handle, OpenFlags};
 
 use crate::mask::{Condition, Mask};
 use crate::ranges::Ranges;
@@ -36,6 +36,8 @@ pub struct Content {
     pub change: u64,
     /// No other mount can change the content now.
     pub is_leased: bool,
+    /// The client can apply a write without returning or requesting a lease.
+    pub accepts_writes: bool,
     /// Mode, owner and group.
     pub permissions: (u16, u32, u32),
 }
@@ -73,6 +75,40 @@ pub struct OpenMode {
     pub can_dirty: bool,
     /// The client makes each write durable.
     pub is_synchronous: bool,
+    /// It writes directly, but was opened without O_APPEND.
+    pub writes_at_offsets: bool,
+}
+
+impl OpenMode {
+    /// Whether a handle bypasses the page cache. Unless `maps_direct_files`, it then cannot be mapped as shared.
+    ///
+    /// A write through the cache points at a page that the kernel can still zero, so only a handle that reads uses it. Through
+    /// the cache, the kernel also puts an append where it believes the end to be, and completes a short O_DIRECT read.
+    #[must_use]
+    pub fn is_direct(flags: OpenFlags, maps_direct_files: bool) -> bool {
+        match (flags.read, flags.write) {
+            (false, true) => !planted!("write_only_handle_cached"),
+            (true, true) => flags.direct || (flags.append && maps_direct_files),
+            (_, false) => flags.direct && maps_direct_files,
+        }
+    }
+
+    /// The mode of a new handle.
+    #[must_use]
+    pub fn new(flags: OpenFlags, maps_direct_files: bool) -> Self {
+        let writes_directly = flags.write && Self::is_direct(flags, maps_direct_files);
+        Self {
+            writes_directly,
+            can_dirty: flags.read && flags.write,
+            is_synchronous: flags.sync || flags.direct,
+            writes_at_offsets: writes_directly && !flags.append,
+        }
+    }
+
+    /// Whether its writes depend on the size that they find under the inode's lock, if it can write.
+    pub(crate) const fn relies_on_size(self) -> bool {
+        !self.writes_directly || self.writes_at_offsets
+    }
 }
 
 /// A request that reads or changes content. Ranges are in bytes, as the kernel computed them.
@@ -102,7 +138,7 @@ pub enum Access {
         /// The file grows to its end.
         extends: bool,
     },
-    /// A SETATTR with this size, or an OPEN with O_TRUNC.
+    /// A SETATTR with this size, or an OPEN with O_TRUNC on a connection that has negotiated `FUSE_ATOMIC_O_TRUNC`.
     Truncate(u64),
 }
 
@@ -171,6 +207,8 @@ pub enum Event<T> {
     },
     /// An earlier process has opened this handle, so nothing is known about the kernel's state.
     Inherited(Handle, OpenMode),
+    /// That process may have seen the last page zeroed under a write whose request has yet to arrive.
+    InheritedZeroedEnd,
     /// RELEASE.
     Released(Handle),
     /// FORGET.
@@ -183,6 +221,8 @@ pub enum Event<T> {
     Report(Caller, Report, T),
     /// The client needs all pages written back and dropped.
     Purge,
+    /// The same while no request is being read, so that the end of an append cannot be awaited.
+    PurgeForUpgrade,
     /// The client has received [`Action::Purged`].
     PurgeAcknowledged,
     /// An [`Action::DropPages`] has dropped its ranges, and waits for the lock of its tail.
@@ -197,9 +237,14 @@ pub enum Event<T> {
     Polled,
     /// A timer has expired.
     Tick,
-    /// FSYNC, or a COPY_FILE_RANGE into the file, has arrived. Its caller holds the inode's lock, and has waited for all write-back.
+    /// FSYNC, a COPY_FILE_RANGE into the file, or a truncation that will be refused has arrived. Its caller holds the inode's
+    /// lock, and has waited for all write-back.
     Synced,
-    /// The reply that is being sent lets a program write through the page cache with this handle.
+    /// A request to lock or unlock has arrived.
+    Locking(Caller),
+    /// GETXATTR of `security.capability`, which precedes a program's truncation but not a [`Rollback`].
+    PrivilegesChecked,
+    /// The reply that is being sent lets a program write with this handle.
     Writable(Handle),
     /// The system call for [`crate::PageCache::poll_inode_lock`] has ended.
     InodeUnlocked,
@@ -253,6 +298,8 @@ pub struct Permit {
     pub exposed: Option<Range<u64>>,
     /// At the end of a buffered write: the last page has been written back or truncated since the end of the previous one.
     pub was_end_zeroed: bool,
+    /// At the start of a write without O_APPEND: its offset is the kernel's size, so it may have `RWF_APPEND`.
+    pub may_append: bool,
     pub(crate) masks: Vec<Mask>,
 }
 
@@ -299,7 +346,10 @@ impl Permit {
 pub enum Rollback {
     /// It is a program's.
     No,
-    /// It is the kernel's only if the write failed before it reached the mount.
+    /// It is a program's, unless the caller's system call shows otherwise.
+    Unlikely,
+    /// It is the kernel's if the write failed before it reached the mount. Or the kernel has spared a program's truncation
+    /// the check of privileges, as it may after a buffered write.
     Possible,
     /// It follows a failed direct write, and names the kernel's size.
     Likely,

@@ -11,6 +11,7 @@ use core::time::Duration;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
+use crate::appends::CALL_TIME_MAX;
 use crate::port::JobId;
 use crate::ranges::Ranges;
 
@@ -71,6 +72,8 @@ pub(crate) struct Purge {
     is_drained: bool,
     /// The client has yet to receive the result.
     is_finishing: bool,
+    /// Until when it waits for the end of an append.
+    patient_until: Instant,
     last_fill: Instant,
     last_write_back: Instant,
 }
@@ -80,12 +83,26 @@ impl Purge {
         self.requests > 0 || self.is_finishing
     }
 
+    pub(crate) const fn is_requested(&self) -> bool {
+        self.requests > 0
+    }
+
     /// Whether programs have added pages during so many passes that the purge ends without an empty cache.
     pub(crate) const fn is_exhausted(&self) -> bool {
         self.passes >= PASSES_MAX
     }
 
-    pub(crate) const fn request(&mut self) {
+    /// Whether the latest purge would still wait for the end of an append.
+    pub(crate) fn is_patient(&self, now: Instant) -> bool {
+        now < self.patient_until
+    }
+
+    pub(crate) fn request(&mut self, now: Instant, is_patient: bool) {
+        if !is_patient {
+            self.patient_until = now;
+        } else if self.requests == 0 {
+            self.patient_until = now + CALL_TIME_MAX;
+        }
         (self.requests, self.passes) = (self.requests + 1, 0);
     }
 
@@ -125,6 +142,10 @@ impl Purge {
 
     pub(crate) fn step(&mut self, now: Instant, file: Progress) -> Step {
         self.is_drained &= !file.is_writing_back && !file.is_truncating;
+        // The file may have been opened for writing since the pass began.
+        if file.may_have_copies && self.pass.as_ref().is_some_and(|it| !it.ranges.is_empty()) {
+            (self.drains, self.is_drained) = (DRAINS_MAX, false);
+        }
         if self.requests == 0 || self.is_finishing || self.pass.is_some() {
             return Step::Wait;
         }

@@ -63,6 +63,8 @@ impl Effect {
 struct Pending {
     effect: Effect,
     size: u64,
+    /// It may lower the kernel's size.
+    lowers: bool,
     thread: u32,
     until: Instant,
 }
@@ -121,6 +123,12 @@ impl KernelSize {
         sets.map(|it| it.thread).collect()
     }
 
+    /// Those that may have yet to lower it.
+    pub(crate) fn truncaters(&self) -> Vec<u32> {
+        let lower = self.pending.iter().filter(|it| it.lowers && it.thread != 0);
+        lower.map(|it| it.thread).collect()
+    }
+
     pub(crate) const fn is_raising(&self) -> bool {
         self.raising.is_some()
     }
@@ -158,8 +166,9 @@ impl KernelSize {
 
     /// A reply with this effect is about to be sent.
     pub(crate) fn apply(&mut self, now: Instant, thread: u32, effect: Effect, mut size: u64) {
+        let lowers = effect.sets() && size < self.settled.high;
         if effect == Effect::Set {
-            self.retire(|it| !matches!(it.effect, Effect::SetOnOpen(_)));
+            self.confirm_by_lock();
         }
         if effect.sets() {
             self.settled = Bounds::exactly(size);
@@ -182,9 +191,15 @@ impl KernelSize {
         self.pending.push(Pending {
             effect,
             size,
+            lowers,
             thread,
             until: now + WAKE_UP_MAX,
         });
+    }
+
+    /// A request holds the inode's lock alone, so the earlier holders have set their sizes.
+    pub(crate) fn confirm_by_lock(&mut self) {
+        self.retire(|it| !matches!(it.effect, Effect::SetOnOpen(_)));
     }
 
     /// A request that changes the file has arrived. It may continue a write, so extensions stay pending.

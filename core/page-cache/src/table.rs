@@ -104,6 +104,8 @@ impl<T> PageCache<T> {
             }
             Event::Released(_)
             | Event::Synced
+            | Event::Locking(_)
+            | Event::PrivilegesChecked
             | Event::InodeUnlocked
             | Event::Polled
             | Event::Tick => Vec::new(),
@@ -259,12 +261,26 @@ impl<T> PageCache<T> {
     }
 
     /// Whether COPY_FILE_RANGE may write this range. The kernel then discards the pages at both its ends, even if a mapping
-    /// has dirtied their other bytes (`__fuse_copy_file_range`). It writes them back first, which reveals a mapping in use.
+    /// has dirtied their other bytes (`__fuse_copy_file_range`). FUSE does not report mappings, so any read-write handle counts.
     #[must_use]
     pub fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
         let is_aligned = |at: u64| at.is_multiple_of(self.config.page_bytes);
-        (is_aligned(range.start) && is_aligned(range.end))
-            || !self.inode(ino).is_some_and(Inode::has_stores)
+        self.inode(ino).is_none_or(|inode| {
+            (is_aligned(range.start) || !inode.can_dirty())
+                && (is_aligned(range.end) || !inode.may_store_from(range.end))
+        })
+    }
+
+    /// Whether the kernel may send an append, or its next request, with this offset.
+    #[must_use]
+    pub fn may_append_at(&self, ino: Ino, offset: u64) -> bool {
+        self.inode(ino).is_none_or(|it| it.may_append_at(offset))
+    }
+
+    /// Whether a successor needs [`Event::InheritedZeroedEnd`].
+    #[must_use]
+    pub fn was_end_zeroed(&self, now: Instant, ino: Ino) -> bool {
+        self.inode(ino).is_some_and(|it| it.was_end_zeroed(now))
     }
 
     /// Classifies a SETATTR that sets only this size. The adapter answers a rollback with [`crate::Report::Set`].

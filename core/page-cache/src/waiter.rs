@@ -39,7 +39,17 @@ pub(crate) struct Needs {
     pub(crate) lowering: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     pub(crate) follows_growth: bool,
+    /// It is a SETATTR that may leave the kernel's size as it is.
+    pub(crate) keeps_size: bool,
+    /// It is a truncation that has changed the file.
+    pub(crate) truncates: bool,
+    /// It is a fill that the end of the file has cut short.
+    pub(crate) is_short: bool,
+    /// It is a fill whose `size` a local write is about to give the kernel anyway.
+    pub(crate) has_own_growth: bool,
     pub(crate) lock: Lock,
+    /// It is an append, which the kernel would continue at this offset.
+    pub(crate) append_end: Option<u64>,
     /// No write-back of these bytes may be running.
     pub(crate) written: Range<u64>,
 }
@@ -75,6 +85,23 @@ pub(crate) struct Waiter<T> {
 }
 
 impl<T> Waiter<T> {
+    /// Whether the kernel takes its size from the reply.
+    pub(crate) const fn sets(&self) -> bool {
+        match self.then {
+            Then::Set(..) => true,
+            Then::Apply(effect, _) => effect.sets(),
+            _ => false,
+        }
+    }
+
+    /// The size to which the kernel extends the file after the reply, or 0.
+    pub(crate) const fn extends_to(&self) -> u64 {
+        match self.then {
+            Then::Apply(effect, size) if !effect.sets() => size,
+            _ => 0,
+        }
+    }
+
     /// Whether it is a direct read or write, which may occupy one of the kernel's background slots.
     pub(crate) fn is_direct_io(&self) -> bool {
         matches!(

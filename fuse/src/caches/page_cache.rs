@@ -25,7 +25,7 @@ use crate::notify::invalidator::Invalidator;
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
 use crate::process::preempted;
-use crate::protocol::capabilities::{BACKGROUND_MAX, Features, WRITE_BYTES_MAX};
+use crate::protocol::capabilities::{Features, WRITE_BYTES_MAX};
 use crate::protocol::convert::Numbers;
 
 /// A refresh that goes by path can wait for a lock that a request holds while it waits for the refresh.
@@ -94,7 +94,7 @@ impl PageCache {
             request_bytes: u64::from(WRITE_BYTES_MAX) / 2,
             flushes_before_direct_io: false,
             awaits_write_back: false,
-            waiting_writes_max: usize::from(BACKGROUND_MAX) * 3 / 4,
+            waiting_writes_max: 0,
         });
         Arc::new(Self {
             state: Mutex::new(State {
@@ -118,8 +118,11 @@ impl PageCache {
         self.mount.get_or_init(|| Arc::new(mount));
         self.arm(&mut self.state.lock());
         let cache = Arc::clone(self);
-        self.client
-            .on_invalidate(Box::new(move |ino| cache.handle(ino, Event::Purge)));
+        let purge = move |ino| match cache.requests.is_upgrading() {
+            true => cache.handle(ino, Event::PurgeForUpgrade),
+            false => cache.handle(ino, Event::Purge),
+        };
+        self.client.on_invalidate(Box::new(purge));
     }
 
     fn arm(self: &Arc<Self>, state: &mut State) {
@@ -163,6 +166,7 @@ impl PageCache {
         let config = state.machine.config_mut();
         config.flushes_before_direct_io = features.maps_direct_files;
         config.awaits_write_back = features.awaits_write_back;
+        config.waiting_writes_max = usize::from(features.background_max) * 3 / 4;
         (state.machine).set_write_back_zeroes(features.write_back_zeroes);
         self.write_back_zeroes
             .store(features.write_back_zeroes, Ordering::Relaxed);
@@ -188,6 +192,15 @@ impl PageCache {
 
     pub(crate) fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
         self.state.lock().machine.may_copy_to(ino, range)
+    }
+
+    pub(crate) fn may_append_at(&self, ino: Ino, offset: u64) -> bool {
+        self.state.lock().machine.may_append_at(ino, offset)
+    }
+
+    pub(crate) fn was_end_zeroed(&self, ino: Ino) -> bool {
+        let now = self.client.now();
+        self.state.lock().machine.was_end_zeroed(now, ino)
     }
 
     pub(crate) fn rollback(&self, ino: Ino, caller: Caller, size: u64) -> Rollback {
@@ -263,6 +276,7 @@ impl PageCache {
                 generation: version.generation,
                 change: version.attr.change,
                 is_leased: version.is_leased,
+                accepts_writes: version.accepts_writes,
                 permissions: (version.attr.mode, version.attr.uid, version.attr.gid),
             })
         };

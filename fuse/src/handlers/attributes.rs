@@ -1,10 +1,11 @@
 //! GETATTR and SETATTR requests.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use fuser::{Errno, INodeNo, ReplyAttr};
+use fuser::{Errno, INodeNo, ReplyAttr, TimeOrNow};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
-use polyfs_page_cache::{self as cache, Access, Report, Rollback};
+use polyfs_page_cache::{self as cache, Access, Event, Report, Rollback};
 use polyfs_schema::attr::{Attr, FileKind, SetAttr, without_set_id};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
@@ -14,7 +15,7 @@ use crate::context::Context;
 use crate::handlers::{export, root_attr};
 use crate::process::caller::Caller;
 use crate::process::{privileges, proc_files, signals};
-use crate::protocol::convert::UNCACHED;
+use crate::protocol::convert::{self, UNCACHED};
 use crate::protocol::errno::failure;
 
 const CHOWNS: &[libc::c_long] = &[
@@ -123,10 +124,14 @@ pub(crate) fn set(
     match size {
         None if sets_others => change(cx, caller, handle, call, reply),
         None => set_nothing(cx, caller, ino, reply),
-        Some(size) if !sets_others && is_rollback(cx, ino, caller.through(handle), size) => {
-            change(cx, caller, handle, Call::GetAttr { ino }, reply);
-        }
-        Some(size) => truncate(cx, caller, (ino, handle), size, call, reply),
+        Some(size) if sets_others => truncate(cx, caller, (ino, handle), size, call, reply),
+        Some(size) => match rollback(cx, ino, caller.through(handle), size) {
+            Rollback::Likely => change(cx, caller, handle, Call::GetAttr { ino }, reply),
+            Rollback::Possible => truncate_in_doubt(cx, caller, (ino, handle), size, call, reply),
+            Rollback::Unlikely | Rollback::No => {
+                truncate(cx, caller, (ino, handle), size, call, reply);
+            }
+        },
     }
 }
 
@@ -136,16 +141,53 @@ pub(crate) fn set_unchanged(cx: &Context, caller: Caller, ino: Ino, reply: Reply
 }
 
 /// Whether the kernel itself truncates the file, after a failed write. The caller's system call decides if it is visible.
-fn is_rollback(cx: &Context, ino: Ino, caller: cache::Caller, size: u64) -> bool {
+fn rollback(cx: &Context, ino: Ino, caller: cache::Caller, size: u64) -> Rollback {
     match cx.pages.rollback(ino, caller, size) {
-        Rollback::No => false,
+        Rollback::No => Rollback::No,
+        _ if signals::waits_in(caller.thread, &[libc::SYS_ftruncate]) => Rollback::No,
+        _ if signals::waits_in(caller.thread, WRITES) => Rollback::Likely,
         // io_uring can both write and truncate, so only the stack tells.
-        Rollback::Possible => {
-            signals::waits_in(caller.thread, WRITES)
-                || proc_files::is_inside(caller.thread, "fuse_direct_IO")
-        }
-        Rollback::Likely => !signals::waits_in(caller.thread, &[libc::SYS_ftruncate]),
+        _ if proc_files::is_inside(caller.thread, "fuse_direct_IO") => Rollback::Likely,
+        guess => guess,
     }
+}
+
+/// A truncation to the kernel's size, by a program or by the kernel. It fails if it would remove another mount's bytes. The
+/// kernel ignores that, and a program's repetition finds the size raised.
+fn truncate_in_doubt(
+    cx: &Arc<Context>,
+    caller: Caller,
+    (ino, handle): (Ino, Option<Handle>),
+    size: u64,
+    call: Call,
+    reply: ReplyAttr,
+) {
+    let this = Arc::clone(cx);
+    cx.call(caller, Call::GetAttr { ino }, move |outcome| {
+        let Ok(Reply::Attr(attr)) = outcome else {
+            return reply.error(failure(outcome));
+        };
+        match attr.size.cmp(&size) {
+            Ordering::Less => truncate(&this, caller, (ino, handle), size, call, reply),
+            Ordering::Equal => {
+                let set = SetAttr {
+                    mtime: Some(convert::set_time(TimeOrNow::Now)),
+                    ..SetAttr::default()
+                };
+                let touch = Call::SetAttr {
+                    ino,
+                    set,
+                    size: None,
+                    handle,
+                };
+                change(&this, caller, handle, touch, reply);
+            }
+            Ordering::Greater => {
+                this.pages.handle(ino, Event::Synced);
+                reply.error(Errno::EINTR);
+            }
+        }
+    });
 }
 
 /// Makes a call that changes no content. The kernel still takes the size from its reply.

@@ -16,18 +16,6 @@ use crate::process::caller::Caller;
 use crate::protocol::convert::{self, UNCACHED};
 use crate::protocol::errno::failure;
 
-/// Whether a handle bypasses the page cache. Unless `maps_direct_files`, it then cannot be mapped as shared.
-///
-/// Through the cache, the kernel splits an append at a page boundary, and caches it where it believes the end to be.
-/// With O_DIRECT, it truncates the file after a failed write, and completes a short read from the cache.
-const fn is_direct(flags: OpenFlags, maps_direct_files: bool) -> bool {
-    let appends = flags.write && flags.append;
-    match maps_direct_files {
-        true => appends || flags.direct,
-        false => (appends && !flags.read) || (flags.direct && flags.write),
-    }
-}
-
 /// Registers a new handle, and returns the flags for the reply.
 fn register(
     cx: &Context,
@@ -36,15 +24,11 @@ fn register(
     flags: OpenFlags,
     keeps_pages: bool,
 ) -> FopenFlags {
-    let is_direct = is_direct(flags, cx.features().maps_direct_files);
-    let mode = OpenMode {
-        writes_directly: is_direct && flags.write,
-        can_dirty: flags.read && flags.write,
-        is_synchronous: flags.sync || flags.direct,
-    };
+    let maps_direct_files = cx.features().maps_direct_files;
+    let is_direct = OpenMode::is_direct(flags, maps_direct_files);
     let event = Event::Opened {
         handle,
-        mode,
+        mode: OpenMode::new(flags, maps_direct_files),
         keeps_pages: keeps_pages && !flags.truncate,
     };
     cx.pages.handle(ino, event);
@@ -57,9 +41,9 @@ fn register(
     reply
 }
 
-/// Reports a handle that writes through the page cache. The later, the less often its own open needs the inode's lock.
+/// Reports a handle that writes. The later, the less often its own open needs the inode's lock.
 fn report_writable(cx: &Context, ino: Ino, handle: Handle, flags: OpenFlags) {
-    if flags.write && !is_direct(flags, cx.features().maps_direct_files) {
+    if flags.write {
         cx.pages.handle(ino, Event::Writable(handle));
     }
 }
@@ -107,6 +91,7 @@ pub(crate) fn open(
     call(cx, request, raw_flags, Call::Open { ino, flags }, done);
 }
 
+/// Only on a connection with `FUSE_ATOMIC_O_TRUNC`. Otherwise the kernel removes the flag, and sends a SETATTR.
 fn open_and_truncate(
     cx: Arc<Context>,
     caller: Caller,

@@ -1,27 +1,27 @@
 //! WRITE requests.
 
+mod hidden_append;
+mod zeroed_bytes;
+
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{ReplyWrite, WriteFlags};
 use polyfs_client::LossCause;
 use polyfs_client::diagnosis::IoCause;
 use polyfs_page_cache::{self as cache, Access, Permit};
+use polyfs_schema::attr::{MODE_SGID, MODE_SUID};
+use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use crate::caches::page_cache::Running;
 use crate::context::Context;
-use crate::notify::notifier::Notifier;
 use crate::process::caller::Caller;
-use crate::process::write_buffer::{self, WriteCall};
+use crate::process::write_flags;
 use crate::protocol::errno::failure;
 use crate::trace::call::Operation;
-
-/// Reading a caller's memory can wait for a page fault that waits for the write.
-const RESTORE_LIMIT: Duration = Duration::from_secs(5);
 
 /// One WRITE request.
 pub(crate) struct Write {
@@ -62,58 +62,17 @@ impl Write {
             && (self.syncs_times || !self.cx.pages.mode(self.ino, self.handle).is_synchronous)
     }
 
-    pub(crate) fn start(self) {
+    pub(crate) fn start(mut self) {
+        // The kernel gives an append its own size as the offset, unless the call has `RWF_NOAPPEND`.
+        if self.is_append() && !self.cx.pages.may_append_at(self.ino, self.offset) {
+            self.flags.append = write_flags::appends(self.caller.tid, true).unwrap_or(true);
+        }
         self.begin(|this, running, permit| match permit.exposed.clone() {
             Some(exposed) if this.data[this.indices(&exposed)].contains(&0) => {
                 this.verify(running, exposed);
             }
             _ => this.proceed(running, &permit),
         });
-    }
-
-    fn indices(&self, bytes: &Range<u64>) -> Range<usize> {
-        let index = |at| usize::try_from(at - self.offset).expect("a request is small");
-        index(bytes.start)..index(bytes.end)
-    }
-
-    /// Finds out whether a write-back may have caused the zeros among the `exposed` bytes, and then starts again.
-    fn verify(self, running: Running, exposed: Range<u64>) {
-        running.finish(cache::Outcome::Failed, move |permit| {
-            if permit.was_end_zeroed {
-                let invalidator = self.cx.invalidator.clone();
-                invalidator.run(move |kernel| self.restore(kernel, &exposed));
-            } else {
-                self.resume();
-            }
-        });
-    }
-
-    /// Takes the `exposed` bytes from the caller's memory. If that is impossible and they look zeroed, the caller must repeat
-    /// the write, which then finds no dirty page.
-    fn restore(mut self, kernel: &Notifier, exposed: &Range<u64>) {
-        let indices = self.indices(exposed);
-        let call = WriteCall {
-            tid: self.caller.tid,
-            inode: self.cx.numbers.number(self.ino).0,
-            is_append: self.is_append(),
-        };
-        let (received, offset) = (self.data.slice(indices.clone()), exposed.start);
-        let original = move || call.original(offset, &received);
-        match kernel.call_mount(RESTORE_LIMIT, original) {
-            Ok(original) => {
-                let mut data = self.data.to_vec();
-                data[indices].copy_from_slice(&original);
-                self.data = data.into();
-            }
-            Err(error) if write_buffer::looks_zeroed(offset, &self.data[indices]) => {
-                let path = self.cx.client.last_path(self.ino);
-                let path = String::from_utf8_lossy(&path);
-                tracing::info!(?path, %error, "write failed with EINTR: the kernel may have zeroed its bytes");
-                return self.reply.error(fuser::Errno::EINTR);
-            }
-            Err(_) => {}
-        }
-        self.resume();
     }
 
     fn resume(self) {
@@ -136,7 +95,8 @@ impl Write {
         });
     }
 
-    fn proceed(self, running: Running, permit: &Permit) {
+    fn proceed(mut self, running: Running, permit: &Permit) {
+        self.caller.context.expects_end = permit.may_append && !self.is_append();
         let parts = permit.parts(self.offset, &self.data);
         match permit.generation() {
             Some(generation) => self.apply_if_current(running, parts, generation),
@@ -172,6 +132,15 @@ impl Write {
         });
     }
 
+    /// Whether the kernel must reload the mode. Before a buffered write it does that itself (`file_remove_privs`).
+    fn may_clear_set_id(&self) -> bool {
+        let has_set_id = || {
+            let version = self.cx.client.file_version(self.ino);
+            version.is_none_or(|it| !it.is_leased || it.attr.mode & (MODE_SUID | MODE_SGID) != 0)
+        };
+        self.is_direct() && !self.caller.context.keeps_set_id && has_set_id()
+    }
+
     /// Writes these parts of the data.
     fn apply(self, running: Running, mut parts: Vec<Range<usize>>) {
         let Some(part) = parts.pop() else {
@@ -181,11 +150,23 @@ impl Write {
             ino: self.ino,
             handle: self.handle,
             offset: (!self.is_append()).then_some(self.offset + part.start as u64),
-            data: self.data.slice(part),
+            data: self.data.slice(part.clone()),
             mapped: self.is_mapped(),
         };
+        let may_clear_set_id = self.may_clear_set_id();
         Arc::clone(&self.cx.requests).call(self.caller, call, move |outcome| match outcome {
-            Ok(_) => self.apply(running, parts),
+            Ok(_) => {
+                if may_clear_set_id {
+                    let kernel = self.cx.invalidator.notifier();
+                    kernel.drop_attributes(self.cx.numbers.number(self.ino));
+                }
+                self.apply(running, parts);
+            }
+            // Reading procfs can block.
+            Err(FsError::Exists) if self.caller.context.expects_end => {
+                let invalidator = self.cx.invalidator.clone();
+                invalidator.run(move |_| self.place(running, part));
+            }
             Err(_) => self.finish(running, outcome),
         });
     }

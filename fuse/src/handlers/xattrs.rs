@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
-use polyfs_page_cache::Report;
+use polyfs_page_cache::{Event, Report};
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
@@ -62,6 +62,9 @@ pub(crate) fn get(
         return reply.error(error);
     }
     let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
+    if name == b"security.capability" {
+        cx.pages.handle(ino, Event::PrivilegesChecked);
+    }
     read(cx, request, Call::GetXattr { ino, name }, size, reply);
 }
 

@@ -10,3 +10,4 @@ pub(crate) mod programs;
 pub(crate) mod replayers;
 pub(crate) mod signals;
 pub(crate) mod write_buffer;
+pub(crate) mod write_flags;

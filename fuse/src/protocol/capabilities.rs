@@ -4,8 +4,10 @@ use fuser::{InitFlags, KernelConfig};
 
 /// The kernel writes at most this much in one request.
 pub(crate) const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
-pub(crate) const BACKGROUND_MAX: u16 = 64;
+/// The background requests (read-ahead, write-back, asynchronous I/O) that every connection allows.
+const BACKGROUND_MIN: u16 = 64;
+/// Beyond this many, the kernel starts no read-ahead or write-back that can wait.
+const CONGESTION_THRESHOLD: u16 = 48;
 /// Threads that read requests from the kernel.
 pub(crate) const READER_THREADS: usize = 2;
 
@@ -38,9 +40,22 @@ pub(crate) struct Features {
     /// Direct writes can safely share the inode's lock (Linux 6.16). On earlier kernels, two that meet a mapping's
     /// write-back both call `fuse_set_nowrite`, and the second hits a `BUG_ON`.
     pub(crate) has_parallel_writes: bool,
+    /// The connection allows at least this many background requests.
+    pub(crate) background_max: u16,
 }
 
-pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
+/// The most background requests that the kernel grants to any user.
+fn background_max() -> u16 {
+    let limit = std::fs::read_to_string("/sys/module/fuse/parameters/max_user_bgreq");
+    let limit = limit.ok().and_then(|text| text.trim().parse().ok());
+    limit.unwrap_or(0).max(BACKGROUND_MIN)
+}
+
+/// `is_inherited`: an earlier worker has negotiated the capabilities that `config` offers.
+///
+/// `FUSE_ATOMIC_O_TRUNC` is not wanted. With it, an open sets the kernel's size to 0 again later, without a request, and so
+/// makes the kernel forget a concurrent write. Only a connection from release 0.4.0 has it.
+pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Features {
     let wanted = [
         InitFlags::FUSE_ASYNC_READ,
         InitFlags::FUSE_BIG_WRITES,
@@ -48,7 +63,6 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,
         InitFlags::FUSE_READDIRPLUS_AUTO,
-        InitFlags::FUSE_ATOMIC_O_TRUNC,
         InitFlags::FUSE_AUTO_INVAL_DATA,
         InitFlags::FUSE_ASYNC_DIO,
         InitFlags::FUSE_POSIX_LOCKS,
@@ -74,10 +88,18 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
         let _ = config.set_max_write(nearest);
     }
-    if let Err(nearest) = config.set_max_background(BACKGROUND_MAX) {
-        let _ = config.set_max_background(nearest);
-    }
+    let truncates_at_open = config
+        .capabilities()
+        .contains(InitFlags::FUSE_ATOMIC_O_TRUNC);
+    let background_max = match is_inherited && truncates_at_open {
+        true => BACKGROUND_MIN,
+        false => background_max(),
+    };
+    // Only 0 is refused.
+    let _ = config.set_max_background(background_max);
+    let _ = config.set_congestion_threshold(CONGESTION_THRESHOLD);
     Features {
+        background_max,
         maps_direct_files: maps.is_ok(),
         awaits_write_back: config.kernel_abi().1 >= 46,
         write_back_zeroes: config.kernel_abi().1 >= 44,

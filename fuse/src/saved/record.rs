@@ -77,6 +77,11 @@ pub(crate) struct CachedHandle {
     pub(crate) synchronous: bool,
     pub(crate) uses_cache: bool,
     pub(crate) has_direct_writer: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) writes_at_offsets: bool,
+    /// The kernel has not zeroed the file's last page under a write that is still queued. Release 0.4.0 does not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_end_intact: bool,
 }
 
 /// The adapter's part of the locks. The client's record has the locks themselves.

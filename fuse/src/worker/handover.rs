@@ -51,6 +51,8 @@ impl AdapterState {
             synchronous: mode.is_synchronous,
             uses_cache: true,
             has_direct_writer: mode.writes_directly,
+            writes_at_offsets: mode.writes_at_offsets,
+            is_end_intact: !self.cx.pages.was_end_zeroed(ino),
         };
         Record {
             client,
@@ -72,11 +74,13 @@ impl AdapterState {
                 writes_directly: open.has_direct_writer,
                 can_dirty: true,
                 is_synchronous: open.synchronous,
+                writes_at_offsets: open.writes_at_offsets,
             };
-            let event = Event::Inherited(Handle(open.handle), mode);
-            self.cx
-                .pages
-                .handle(self.cx.numbers.ino(INodeNo(open.ino)), event);
+            let (pages, ino) = (&self.cx.pages, self.cx.numbers.ino(INodeNo(open.ino)));
+            pages.handle(ino, Event::Inherited(Handle(open.handle), mode));
+            if !open.is_end_intact {
+                pages.handle(ino, Event::InheritedZeroedEnd);
+            }
         }
         self.cx.locks.import(&record.locks);
         for &file in &record.files {

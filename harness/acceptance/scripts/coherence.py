@@ -35,6 +35,7 @@ MNT_DETACH = 2
 SYS_OPEN_TREE, SYS_MOUNT_SETATTR = 428, 442
 AT_FDCWD, AT_EMPTY_PATH, OPEN_TREE_CLONE, MOUNT_ATTR_IDMAP = -100, 0x1000, 1, 0x100000
 IOCB_CMD_PWRITE = 1
+RWF_NOAPPEND = 0x20
 SYNC_FILE_RANGE_WRITE = 2
 SYS_IO_URING_SETUP, SYS_IO_URING_ENTER = 425, 426
 IORING_OP_WRITE, IORING_OP_FTRUNCATE, IORING_ENTER_GETEVENTS, IORING_OFF_SQES = 23, 55, 1, 0x10000000
@@ -64,12 +65,12 @@ def address_of(buffer: mmap.mmap) -> int:
     return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
 
 
-def aio_write(fd: int, data: bytes, offset: int) -> int:
+def aio_write(fd: int, data: bytes, offset: int, flags: int = 0) -> int:
     """Returns the byte count, or the negated error number."""
     setup, destroy, submit, wait = {"x86_64": (206, 207, 209, 208), "aarch64": (0, 1, 2, 4)}[os.uname().machine]
     context, event, buffer = ctypes.c_ulong(), (ctypes.c_int64 * 4)(), mmap.mmap(-1, len(data))
     buffer[:] = data
-    request = struct.pack("16xHhIQQq16x", IOCB_CMD_PWRITE, 0, fd, address_of(buffer), len(data), offset)
+    request = struct.pack("12xIHhIQQq16x", flags, IOCB_CMD_PWRITE, 0, fd, address_of(buffer), len(data), offset)
     syscall(setup, 1, ctypes.byref(context))
     syscall(submit, context, 1, ctypes.byref(ctypes.c_char_p(request)))
     syscall(wait, context, 1, 1, event, None)
@@ -272,6 +273,63 @@ def read_write_appends_stay_whole(a: Path, b: Path) -> None:
 
     race(4, append(a, 0), append(b, 1))
     assert list(map(a.read_bytes().split().count, records)) == list(counts)
+
+
+def appends_of_every_kind_stay_whole(a: Path, b: Path) -> None:
+    """The kernel divides some of these into several requests, and does not mark others as appends."""
+
+    def append(path: Path, letter: bytes, counts: memoryview, kind: tuple[int, int, int, int]) -> Loop:
+        access, flags, buffers, length = kind
+        fd = os.open(path, access)
+        fcntl.fcntl(fd, fcntl.F_SETFL, 0 if flags else os.O_APPEND)
+        record = [letter * length] * buffers + [b"\n"]
+        while True:
+            assert os.pwritev(fd, record, 0, flags) == buffers * length + 1
+            counts[letter == b"b"] += 1
+            yield 0.001
+
+    for access, flags in itertools.product((os.O_WRONLY, os.O_RDWR), (0, os.RWF_APPEND)):
+        for buffers, length in (1, 2999), (999, 3), (1, MIB + 1):
+            kind, counts = (access, flags, buffers, length), shared_counters(2)
+            a.write_bytes(b"")
+            race(0.7, append(a, b"a", counts, kind), append(b, b"b", counts, kind))
+            lines = a.read_bytes().split()
+            whole = [lines.count(letter * buffers * length) for letter in (b"a", b"b")]
+            assert whole == list(counts), f"{kind}: {whole} of {list(counts)} records are whole"
+
+
+def asynchronous_append_overwrites_nothing(a: Path, b: Path) -> None:
+    """The mount cannot see its flag, so it may fail once. A write into a hole never does."""
+    for access in os.O_WRONLY, os.O_RDWR:
+        here, there = os.open(a, access | os.O_CREAT | os.O_TRUNC), os.open(b, os.O_WRONLY)
+        os.pwrite(there, b"b" * 100, 100)
+        assert aio_write(here, b"h" * 100, 0) == 100
+        os.fstat(here)
+        os.pwrite(there, b"b" * 100, 200)
+        while (written := aio_write(here, b"a" * 100, 0, os.RWF_APPEND)) == -errno.EINTR:
+            time.sleep(0.01)
+        assert written == 100
+        assert b.read_bytes() == b"h" * 100 + b"b" * 200 + b"a" * 100
+
+
+def write_without_append_keeps_its_offset(a: Path, b: Path) -> None:
+    require_linux(6, 9)
+    fd = os.open(a, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    os.write(fd, b"----body")
+    os.pwritev(fd, [b"HEAD"], 0, RWF_NOAPPEND)
+    assert b.read_bytes() == b"HEADbody"
+
+
+def truncating_open_hides_no_write(a: Path, _b: Path) -> None:
+    """Once both calls have returned, the kernel's size is the file's."""
+    writer, reader = os.open(a, os.O_WRONLY | os.O_CREAT), os.open(a, os.O_RDONLY)
+    for _ in range(200):
+        opener = threading.Thread(target=lambda: os.close(os.open(a, os.O_WRONLY | os.O_TRUNC)))
+        opener.start()
+        time.sleep(random.random() * 0.002)
+        os.pwrite(writer, b"x" * 3000, 0)
+        opener.join()
+        assert by_sendfile(reader, 0) == os.pread(reader, WINDOW, 0)
 
 
 def map_then_grow(a: Path, b: Path, added: int) -> tuple[int, int]:
@@ -530,6 +588,10 @@ TESTS = [
     large_aio_append_keeps_its_order,
     read_write_append_lands_at_the_end,
     read_write_appends_stay_whole,
+    appends_of_every_kind_stay_whole,
+    asynchronous_append_overwrites_nothing,
+    write_without_append_keeps_its_offset,
+    truncating_open_hides_no_write,
     store_into_remote_growth,
     store_before_remote_growth,
     load_from_remote_growth,

@@ -54,10 +54,12 @@ def cached_and_mapped_pages() -> None:
 
 
 def holes_within_one_file() -> None:
-    file = create(ONE / "sparse", DATA[:MIB])
+    """An unaligned copy would pass through the mount if the file were open for both reading and writing."""
+    (ONE / "sparse").write_bytes(DATA[:MIB])
+    source, file = os.open(ONE / "sparse", os.O_RDONLY), os.open(ONE / "sparse", os.O_WRONLY)
     os.pwrite(file, b"end", 5 * MIB)
     size = 5 * MIB + 3
-    assert os.copy_file_range(file, file, size, 0, size) == size
+    assert os.copy_file_range(source, file, size, 0, size) == size
     assert os.fstat(file).st_blocks * 512 < 3 * MIB
     expect("sparse", (DATA[:MIB] + bytes(4 * MIB) + b"end") * 2)
 

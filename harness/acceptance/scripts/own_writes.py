@@ -69,6 +69,17 @@ def own_writes_keep_pages(a: Path, _b: Path) -> None:
     raise AssertionError(f"pages that need a READ again: {lost}")
 
 
+def write_only_handle_drops_only_its_pages(a: Path, _b: Path) -> None:
+    for attempt in range(ATTEMPTS):
+        fd, mapping = cached(path := a / f"direct{attempt}")
+        with open(os.open(path, os.O_WRONLY), "wb") as writer:
+            os.pwrite(writer.fileno(), b"new", PAGE)
+            assert os.pread(fd, 4, PAGE) == b"newo"
+        if missing_pages(mapping) == 0:
+            return
+    raise AssertionError(f"{missing_pages(mapping)} pages need a READ again")
+
+
 def rewritten(path: Path) -> tuple[int, mmap.mmap]:
     fd, mapping = cached(path)
     os.pwrite(fd, b"own", 0)
@@ -139,6 +150,7 @@ def read_overtakes_write(a: Path, b: Path) -> None:
 
 for test in (
     own_writes_keep_pages,
+    write_only_handle_drops_only_its_pages,
     remote_writes_drop_pages,
     remote_chmod_is_enforced,
     truncation_and_direct_writes_show,

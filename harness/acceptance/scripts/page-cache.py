@@ -158,6 +158,21 @@ def append_by_write_flag(local: Path, remote: Path) -> None:
     assert remote.read_bytes() == b"ababab"
 
 
+def write_only_handle_caches_nothing(local: Path, _remote: Path) -> None:
+    """Its requests then point at no page that the kernel could zero."""
+    resident = ctypes.create_string_buffer(1)
+    with local.open("wb", buffering=0) as writer, local.open("rb") as reader:
+        writer.write(b"x" * PAGE)
+        with mmap.mmap(reader.fileno(), PAGE, access=mmap.ACCESS_COPY) as mapping:
+            writer.write(b"y" * PAGE)
+            os.pwrite(writer.fileno(), b"z" * PAGE, 0)
+            address = ctypes.byref(ctypes.c_char.from_buffer(mapping))
+            assert ctypes.CDLL(None).mincore(address, ctypes.c_size_t(PAGE), resident) == 0
+            del address
+            assert not resident.raw[0] & 1
+            assert mapping[:1] == b"z"
+
+
 def write_back_forever(path: Path) -> None:
     while True:
         os.close(os.open(path, os.O_RDWR))
@@ -210,6 +225,7 @@ def main() -> None:
         extend_dirty_page,
         append_by_fcntl,
         append_by_write_flag,
+        write_only_handle_caches_nothing,
         follow_append,
         follow_direct,
         follow_direct_by_fcntl,

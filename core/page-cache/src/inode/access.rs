@@ -12,9 +12,9 @@ use crate::pages::Job;
 use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
 use crate::purge::SLOT_TIME;
 use crate::ranges::intersection;
-use crate::size::{Bounds, Effect};
+use crate::size::Effect;
 use crate::stale::stale_bytes;
-use crate::waiter::{Lock, Needs, Then};
+use crate::waiter::{Lock, Needs, Then, Waiter};
 
 impl<T> Inode<T> {
     pub(super) fn begin(
@@ -37,6 +37,24 @@ impl<T> Inode<T> {
             self.failed_writes.on_change(caller, &access);
             self.size.confirm_by_change(caller);
         }
+        let is_at_end = match &access {
+            Access::Write {
+                range,
+                is_append,
+                is_direct,
+            } => {
+                if !is_direct {
+                    self.pages.on_overwritten(range);
+                }
+                self.are_privileges_checked = false;
+                *is_append || self.may_append_at(range.start)
+            }
+            Access::Allocate { .. } | Access::Truncate(_) => {
+                self.on_other_call();
+                false
+            }
+            Access::Fill(_) | Access::DirectRead(_) | Access::WriteBack(_) => false,
+        };
         let entry = Entry {
             id,
             caller,
@@ -44,6 +62,7 @@ impl<T> Inode<T> {
             arrived: cx.now,
             size: self.file_size(),
             repair: None,
+            is_at_end,
         };
         self.accesses.enqueue(entry, token);
     }
@@ -58,13 +77,18 @@ impl<T> Inode<T> {
                 0
             };
             let kernel = self.size.settled();
+            // The append that a purge waits for may itself wait for any page.
+            let (is_paused, accepts_writes) = (self.is_inside_append(now), self.accepts_writes());
+            let holds =
+                |locked: &Range<u64>| !is_paused && self.purge.holds(now, locked, is_filling);
             let is_held = |entry: &Entry| match &entry.access {
-                Access::Fill(range) => self.purge.holds(now, range, is_filling),
+                Access::Fill(range) => holds(range),
                 Access::Write {
                     range,
                     is_direct: false,
                     ..
-                } => self.purge.holds(now, &self.pages.tail(range), is_filling),
+                } => holds(&self.pages.tail(range)),
+                Access::Write { .. } if entry.is_at_end && accepts_writes && holds(&(0..0)) => true,
                 // Their completion would make the kernel ignore the refresh.
                 Access::DirectRead(_) | Access::Write { .. } => {
                     self.size.is_refreshing() && now < entry.arrived + SLOT_TIME
@@ -101,7 +125,6 @@ impl<T> Inode<T> {
             }
             Access::Fill(_) | Access::DirectRead(_) => {}
             Access::WriteBack(range) => {
-                self.has_stores = true;
                 permit.masks = self.pages.masks(range);
                 // The kernel's size may be too large, and a mapping never extends a file.
                 let end = self
@@ -115,6 +138,7 @@ impl<T> Inode<T> {
                 let (size, end) = (self.file_size(), &mut self.outdated_end);
                 let mut stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
                 stale.extend(self.beyond_end.take());
+                permit.may_append = entry.is_at_end && !planted!("append_flag_unsuspected");
                 permit.exposed = self.exposed_bytes(cx, change);
                 stale.extend(permit.exposed.clone().map(|range| Mask {
                     range,
@@ -137,15 +161,11 @@ impl<T> Inode<T> {
         else {
             return None;
         };
-        let kernel = match self.size.settled() {
-            // The file was inherited.
-            Bounds { high: u64::MAX, .. } => Bounds::exactly(self.file_size()),
-            known => known,
-        };
+        let kernel = self.assumed_size();
         let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
         let may_be_dirty = || self.can_dirty() && self.pages.may_be_valid(&bytes);
         let is_exposed = !bytes.is_empty()
-            && (self.was_end_zeroed || (cx.write_back_zeroes && may_be_dirty()))
+            && (self.was_end_zeroed(cx.now) || (cx.write_back_zeroes && may_be_dirty()))
             && !planted!("extension_exposed_to_write_back");
         is_exposed.then_some(bytes)
     }
@@ -153,7 +173,7 @@ impl<T> Inode<T> {
     /// Adds what must happen before the kernel receives `bytes` of the pages in `range`.
     fn prepare_fill(
         &mut self,
-        cx: &Context<'_, T>,
+        cx: &mut Context<'_, T>,
         range: &Range<u64>,
         bytes: u64,
         needs: &mut Needs,
@@ -165,10 +185,49 @@ impl<T> Inode<T> {
         }
         // A local write raises that size only when it returns, and a write-back until then would zero its bytes.
         if bytes > 0 && end > self.size.visible() && cx.write_back_zeroes && self.can_dirty() {
-            needs.size = Some(self.file_size());
+            let writes = self.waiters.iter().map(Waiter::extends_to);
+            needs.has_own_growth = end <= writes.fold(low, u64::max);
+            needs.size = Some(if needs.has_own_growth {
+                end
+            } else {
+                self.file_size()
+            });
+        }
+        if needs.has_own_growth {
+            let job = Job {
+                awaits_readers: true,
+                ..Job::default()
+            };
+            needs.jobs.extend(self.start_repair(cx, job));
         }
         // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
         needs.lowering = end < range.end && self.is_too_large() && !self.size.is_lowering();
+        needs.is_short = end < range.end;
+    }
+
+    /// Records a write that may be an append.
+    fn note_append(
+        &mut self,
+        cx: &Context<'_, T>,
+        entry: &Entry,
+        is_done: bool,
+        needs: &mut Needs,
+    ) {
+        let Access::Write {
+            range,
+            is_append,
+            is_direct,
+        } = &entry.access
+        else {
+            return;
+        };
+        // The kernel's size lags for as long as its appends land elsewhere.
+        self.is_unannounced |= *is_append && range.end != self.file_size();
+        needs.append_end = (*is_append && is_done).then_some(range.end);
+        if entry.is_at_end && is_done {
+            let (thread, request_bytes) = (entry.caller.thread, cx.config.request_bytes);
+            (self.appends).on_written(cx.now, thread, range, *is_direct, request_bytes);
+        }
     }
 
     pub(super) fn finish(
@@ -190,15 +249,7 @@ impl<T> Inode<T> {
             lock: Lock::of(&entry.access),
             ..Needs::default()
         };
-        if let Access::Write {
-            range,
-            is_append: true,
-            ..
-        } = &entry.access
-        {
-            // The kernel's size lags for as long as its appends land elsewhere.
-            self.is_unannounced |= range.end != size;
-        }
+        self.note_append(cx, &entry, bytes.is_some(), &mut needs);
         let then = match &entry.access {
             Access::Fill(range) => {
                 if let Some(bytes) = bytes {
@@ -232,12 +283,15 @@ impl<T> Inode<T> {
                 }
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
-                let may_roll_back = bytes.is_none() || self.failed_writes.contains(caller);
+                let is_failing = |it: &Waiter<T>| matches!(it.then, Then::Fail(_));
+                let may_roll_back = bytes.is_none()
+                    || self.failed_writes.contains(caller)
+                    || self.waiters.iter().any(is_failing);
                 let is_misplaced = *is_append && range.end < size;
                 let must_raise = (may_roll_back || is_misplaced) && self.size.visible() < size;
                 needs.size = must_raise.then_some(size);
                 if !cx.may_delay_write {
-                    needs = Needs::default();
+                    (needs.jobs, needs.size) = (Vec::new(), None);
                 }
                 bytes.map_or(Then::Fail(range.start), |bytes| match is_append {
                     true => Then::Apply(Effect::Extend, range.start + bytes),
@@ -254,6 +308,7 @@ impl<T> Inode<T> {
             Access::Truncate(new) => {
                 // The kernel sends no write-back until it has the reply, so an invalidation may not end before.
                 needs.jobs.clear();
+                needs.truncates = bytes.is_some();
                 needs.size = bytes.and(self.lagging_behind_reads());
                 match outcome {
                     Outcome::Done(_) => Then::Set(Effect::Set, *new),

@@ -2,6 +2,9 @@
 
 use alloc::vec::Vec;
 
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
 use super::{Context, Inode};
 use crate::mask::{Condition, Mask};
 use crate::pages::Job;
@@ -127,25 +130,38 @@ impl<T> Inode<T> {
             } => {
                 // This spares the following appends an invalidation each, if all pages count as cached.
                 if cx.write_back_zeroes && range.end > self.file_size() {
-                    let beyond = self
-                        .pages
-                        .cached(&(self.pages.round_down(range.end)..u64::MAX));
-                    beyond.iter().for_each(|it| job.ranges.insert(it.clone()));
+                    self.add_pages_from(range.end, &mut job);
                 }
                 let tail = self.pages.tail(range);
                 job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
                 job.ranges.remove(&tail);
             }
-            // This spares the following random writes an invalidation each.
+            // These spare the following writes an invalidation each.
+            Access::Write { range, .. } if range.end > self.file_size() => {
+                self.add_pages_from(range.end, &mut job);
+            }
             Access::Write {
-                range,
-                is_append: false,
-                ..
-            } if range.end <= self.file_size() => job.ranges = self.pages.cached(&ALL),
+                is_append: false, ..
+            } if self.handles.values().all(|mode| mode.writes_directly) => {
+                self.add_pages_from(0, &mut job);
+            }
             _ => {}
         }
         job.masks = stale;
+        // A later purge no longer knows these pages, but a copy of one may outlive it.
+        if self.may_have_copies(cx) {
+            let mut pages = job.ranges.clone();
+            pages.insert(job.tail.clone().unwrap_or_default());
+            job.masks.extend(Mask::after(self.generation(), &pages));
+        }
         self.start_repair(cx, job)
+    }
+
+    fn add_pages_from(&self, offset: u64, job: &mut Job) {
+        let pages = self
+            .pages
+            .cached(&(self.pages.round_down(offset)..u64::MAX));
+        pages.iter().for_each(|it| job.ranges.insert(it.clone()));
     }
 
     fn is_last_page_locked(&self) -> bool {
@@ -163,8 +179,34 @@ impl<T> Inode<T> {
         }
     }
 
+    fn generation(&self) -> u64 {
+        self.content.map_or(0, |content| content.generation)
+    }
+
+    pub(super) fn accepts_writes(&self) -> bool {
+        self.content.is_some_and(|content| content.accepts_writes)
+    }
+
+    /// Whether a purge waits for the end of an append, into which another mount's could fall once the lease is returned.
+    fn awaits_appends(&self, now: Instant) -> bool {
+        self.purge.is_requested()
+            && self.purge.is_patient(now)
+            && self.accepts_writes()
+            && !planted!("purge_inside_append")
+    }
+
+    /// Whether it waits for a system call that may send another request.
+    pub(super) fn is_inside_append(&self, now: Instant) -> bool {
+        self.awaits_appends(now) && self.appends.may_continue(now)
+    }
+
     pub(super) fn advance_purge(&mut self, cx: &mut Context<'_, T>) {
-        if !self.purge.is_active() {
+        if self.is_inside_append(cx.now) {
+            // The append holds the inode's lock until it returns.
+            return self.lock.request();
+        }
+        if !self.purge.is_active() || (self.awaits_appends(cx.now) && self.accesses.is_appending())
+        {
             return;
         }
         let mut ranges = self.pages.cached(&ALL);
@@ -182,7 +224,7 @@ impl<T> Inode<T> {
             is_empty: ranges.is_empty(),
         };
         let step = self.purge.step(cx.now, progress);
-        let generation = self.content.map_or(0, |content| content.generation);
+        let generation = self.generation();
         let drop = |dropped| Job {
             ranges: dropped,
             masks: Mask::after(generation, &ranges),

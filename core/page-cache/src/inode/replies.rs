@@ -6,6 +6,7 @@ use polyfs_schema::time::Instant;
 use super::{Context, Inode};
 use crate::inode_lock::FILL_TIME;
 use crate::mask::{Condition, Mask};
+use crate::pages::Job;
 use crate::port::{Access, Action, Caller, Permit, Report};
 use crate::size::Effect;
 use crate::waiter::{Lock, Needs, Then, Waiter};
@@ -23,6 +24,7 @@ impl<T> Inode<T> {
     ) {
         self.size.confirm_by_caller(cx.now, caller);
         self.failed_writes.on_report(caller, report);
+        self.appends.on_call_by(caller);
         let (mut needs, then) = match report {
             Report::Set(size) => {
                 // If this reply extended the file, the kernel would zero pages that are read right after it.
@@ -30,6 +32,7 @@ impl<T> Inode<T> {
                     size: self.lagging(),
                     // A rollback has a handle, and blocks write-back.
                     follows_growth: caller.handle.is_none(),
+                    keeps_size: caller.handle.is_some(),
                     ..Needs::default()
                 };
                 (needs, Then::Set(Effect::Set, size))
@@ -53,6 +56,8 @@ impl<T> Inode<T> {
             }
             Report::InodeLocked => {
                 self.lock.on_locked();
+                self.size.confirm_by_lock();
+                self.appends.on_returned();
                 let needs = Needs {
                     size: self.lagging(),
                     ..Needs::default()
@@ -65,6 +70,10 @@ impl<T> Inode<T> {
             Report::Read(_) => Lock::MaybeHeld,
             _ => Lock::NotHeld,
         };
+        // The mount's own call can come between a truncation and its check of privileges.
+        if needs.lock == Lock::Held && report != Report::InodeLocked {
+            self.on_other_call();
+        }
         self.wait(caller, needs, then, token);
     }
 
@@ -104,32 +113,73 @@ impl<T> Inode<T> {
     pub(super) fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
         let mut index = 0;
         while index < self.waiters.len() {
-            let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
-            let is_empty = self.file_size() == 0;
-            let is_locked_out = self.lock.has_waited(cx.now, FILL_TIME) && !self.may_grow(cx.now);
-            let Waiter { needs, then, .. } = &mut self.waiters[index];
-            let fills = matches!(then, Then::Fill(..));
-            let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
-            // The invalidation or the lock's holder that delays the raise may be waiting for these replies.
-            if is_empty
-                || (is_blocked && !needs.follows_growth && (sets || fills))
-                || (is_locked_out && fills)
-            {
-                self.is_unannounced |= needs.size.take().is_some();
-            }
-            needs.lowering &= !is_blocked;
-            let is_written =
-                needs.written.is_empty() || !self.accesses.is_writing_back(&needs.written);
-            // A late raise would undo a truncation.
-            if needs.are_met() && is_written && !(sets && self.size.is_raising()) {
-                let waiter = self.waiters.remove(index);
-                let permit = self.proceed(cx.now, waiter.caller, waiter.then);
-                self.check_report(waiter.then, &permit);
-                cx.out.push(Action::Resume(waiter.token, permit));
-            } else {
+            self.forgo_raise(cx.now, index);
+            if !self.is_ready(index) || self.awaits_truncation(cx, index) {
                 index += 1;
+                continue;
+            }
+            let waiter = self.waiters.remove(index);
+            let permit = self.proceed(cx.now, waiter.caller, waiter.then);
+            if waiter.needs.lock == Lock::Held {
+                self.appends.forget_ends();
+            }
+            if let Some(end) = waiter.needs.append_end {
+                self.appends.note_end(end);
+            }
+            self.check_report(waiter.then, &permit);
+            cx.out.push(Action::Resume(waiter.token, permit));
+        }
+    }
+
+    /// Lets a reply go without its raise, if the invalidation or the lock's holder that delays the raise may be waiting for it.
+    fn forgo_raise(&mut self, now: Instant, index: usize) {
+        let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
+        let is_locked_out = self.lock.has_waited(now, FILL_TIME) && !self.may_grow(now);
+        let waiter = &self.waiters[index];
+        let must_go = match waiter.then {
+            Then::Fill(..) => (is_blocked || is_locked_out) && self.own_growth(waiter).is_none(),
+            _ => is_blocked && waiter.sets() && !waiter.needs.follows_growth,
+        };
+        let forgoes = must_go || self.file_size() == 0;
+        let (kernel, waiter) = (self.size.settled(), &mut self.waiters[index]);
+        waiter.needs.lowering &= !is_blocked;
+        if forgoes && waiter.needs.size.take().is_some() {
+            self.is_unannounced = true;
+            // A larger size would make the kernel zero the cached bytes that it adds.
+            if must_go && waiter.needs.keeps_size && kernel.low == kernel.high {
+                waiter.then = Then::Apply(Effect::Set, kernel.low);
             }
         }
+    }
+
+    fn is_ready(&self, index: usize) -> bool {
+        let waiter = &self.waiters[index];
+        let written = &waiter.needs.written;
+        waiter.needs.are_met()
+            && (written.is_empty() || !self.accesses.is_writing_back(written))
+            // A late raise would undo a truncation.
+            && !(waiter.sets() && self.size.is_raising())
+    }
+
+    /// The kernel pads a short read with zeros until a local truncation has lowered its size. That happens when the
+    /// truncating thread has its reply, and has run.
+    fn awaits_truncation(&mut self, cx: &mut Context<'_, T>, index: usize) -> bool {
+        if !self.waiters[index].needs.is_short || planted!("fill_before_truncation") {
+            return false;
+        }
+        if self.waiters[..index].iter().any(|it| it.needs.truncates) {
+            return true;
+        }
+        let job = Job {
+            threads: self.size.truncaters(),
+            ..Job::default()
+        };
+        let (size, needs) = (self.file_size(), &mut self.waiters[index].needs);
+        needs.is_short = false;
+        if !job.threads.is_empty() {
+            needs.jobs.push(self.pages.start(job, size, &mut cx.out));
+        }
+        !needs.jobs.is_empty()
     }
 
     /// Records what a reply does to the kernel.
@@ -160,9 +210,8 @@ impl<T> Inode<T> {
                 self.size.apply(now, caller.thread, effect, size);
                 permit.size = effect.sets().then_some(size);
                 if effect == Effect::GuardedExtend {
-                    permit.was_end_zeroed = self.was_end_zeroed;
-                    // A refresh may still truncate the page under the next write.
-                    self.was_end_zeroed &= self.size.is_refreshing();
+                    permit.was_end_zeroed = self.was_end_zeroed(now);
+                    self.forget_zeroed_end();
                 }
             }
             (Then::Fill(id, bytes), _) => {

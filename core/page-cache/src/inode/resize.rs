@@ -14,6 +14,12 @@ use crate::waiter::{Lock, Then, Waiter};
 impl<T> Inode<T> {
     /// Starts the notifications that waiters need, or that announce another mount's change.
     pub(super) fn update_size(&mut self, cx: &mut Context<'_, T>) {
+        let ready = self.waiters.iter().filter(|it| it.needs.jobs.is_empty());
+        if let Some(size) = ready.filter_map(|it| self.own_growth(it)).max()
+            && !self.size.is_raising()
+        {
+            return self.raise(cx, size);
+        }
         let announces = self.is_unannounced && self.is_open() && !planted!("growth_not_pushed");
         let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
         let wants_refresh = needs.clone().any(|it| it.refreshes > 0 || it.lowering);
@@ -32,9 +38,7 @@ impl<T> Inode<T> {
         }
         self.is_unannounced &= !is_free || lacks_lock || self.size.is_refreshing();
         if is_free && wants_raise && !lacks_lock {
-            self.accesses.on_raise(self.size.settled().low);
-            self.size.start_raise(self.file_size());
-            cx.out.push(Action::RaiseSize(self.file_size()));
+            self.raise(cx, self.file_size());
         } else if is_free
             && !self.size.is_refreshing()
             && (wants_refresh || (announces && self.is_too_large()))
@@ -47,7 +51,25 @@ impl<T> Inode<T> {
         }
     }
 
-    /// Whether a raise to `size` could give a buffered write bytes of the file to zero.
+    fn raise(&mut self, cx: &mut Context<'_, T>, size: u64) {
+        self.accesses.on_raise(self.size.settled().low);
+        self.size.start_raise(size);
+        cx.out.push(Action::RaiseSize(size));
+    }
+
+    /// The size that a fill needs, if that raise waits for neither the inode's lock nor an invalidation: a local write has
+    /// caused the growth, and it covers no stale page.
+    pub(super) fn own_growth(&self, waiter: &Waiter<T>) -> Option<u64> {
+        let size = waiter.needs.size.filter(|_| waiter.needs.has_own_growth)?;
+        let is_safe = size <= self.file_size() && !self.covers_stale_pages(size);
+        is_safe.then_some(size)
+    }
+
+    pub(super) fn covers_stale_pages(&self, size: u64) -> bool {
+        self.pages.is_repairing(&(self.size.visible()..size))
+    }
+
+    /// Whether a raise to `size` could give a buffered write bytes of the file to zero, or make an append look like an overwrite.
     pub(crate) fn needs_lock(&self, size: u64) -> bool {
         !self.writers.is_empty() && self.size.settled().low < size
     }
@@ -105,10 +127,11 @@ impl<T> Inode<T> {
         Some(self.file_size()).filter(|size| self.is_open() && self.size.settled().low < *size)
     }
 
-    /// The same if pages are being read: when it extends a file, the kernel zeroes them from its old size on.
+    /// The same if the kernel may have or get bytes beyond its size: when it extends a file, it zeroes them.
     pub(super) fn lagging_behind_reads(&self) -> Option<u64> {
         let is_read = self.beyond_end.is_some() || self.accesses.locked_pages().next().is_some();
-        self.lagging().filter(|_| is_read)
+        let is_foreign = self.size.settled().low < self.foreign_size;
+        self.lagging().filter(|_| is_read || is_foreign)
     }
 
     /// Whether only a refresh can lower the kernel's size to the file's.

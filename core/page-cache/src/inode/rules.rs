@@ -1,4 +1,4 @@
-//! Asserts the crate's four rules.
+//! Asserts the crate's five rules.
 //!
 //! A failure aborts the mount. So each assertion compares a decision with the state from which it was just made, and
 //! none depends on what the kernel or another mount does. Planted bugs are exempt: the kernel model must find them.
@@ -6,6 +6,7 @@
 use core::ops::Range;
 
 use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use super::Inode;
 use crate::port::{Action, JobId, Permit};
@@ -56,18 +57,31 @@ impl<T> Inode<T> {
         );
     }
 
-    /// Rules 2 and 4, for the actions of an event that has been handled completely.
-    pub(super) fn check_actions(&self, actions: &[Action<T>]) {
+    /// Rules 2, 4 and 5, for the actions of an event that has been handled completely.
+    pub(super) fn check_actions(&self, now: Instant, actions: &[Action<T>]) {
         for action in actions {
             match action {
-                Action::RaiseSize(_) => assert!(
-                    self.pages.repairs().next().is_none() || planted!("raise_over_stale_pages"),
+                Action::RaiseSize(size) => assert!(
+                    !self.covers_stale_pages(*size) || planted!("raise_over_stale_pages"),
                     "rule 2: stale pages are dropped before the size grows"
                 ),
-                Action::Purged { is_empty, .. } => self.check_purged(*is_empty),
+                Action::Purged { is_empty, .. } => {
+                    self.check_purged(*is_empty);
+                    self.check_appends_ended(now);
+                }
                 _ => {}
             }
         }
+    }
+
+    /// A purge waits for an append only for a limited time.
+    fn check_appends_ended(&self, now: Instant) {
+        let is_appending = self.appends.may_continue(now) || self.accesses.is_appending();
+        assert!(
+            !(is_appending && self.accepts_writes() && self.purge.is_patient(now))
+                || planted!("purge_inside_append"),
+            "rule 5: a lease is not returned inside an append"
+        );
     }
 
     /// A purge may leave pages if there is no lease to return or it runs out of passes, but must then report that.
@@ -146,6 +160,7 @@ mod tests {
             generation: 1,
             change: 1,
             is_leased: true,
+            accepts_writes: true,
             permissions: (0o644, 0, 0),
         });
         let job = Job {
@@ -172,7 +187,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "rule 2: stale pages")]
     fn a_raise_over_stale_pages_is_caught() {
-        stale_file().check_actions(&[Action::RaiseSize(200)]);
+        stale_file().check_actions(Instant(0), &[Action::RaiseSize(200)]);
     }
 
     #[test]
@@ -191,9 +206,21 @@ mod tests {
     #[test]
     #[should_panic(expected = "rule 4: no page")]
     fn a_purge_that_ends_early_is_caught() {
-        stale_file().check_actions(&[Action::Purged {
-            requests: 1,
-            is_empty: false,
-        }]);
+        stale_file().check_actions(
+            Instant(0),
+            &[Action::Purged {
+                requests: 1,
+                is_empty: false,
+            }],
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "rule 5")]
+    fn a_purge_inside_an_append_is_caught() {
+        let (mut file, now) = (stale_file(), Instant(0));
+        file.appends.on_written(now, 1, &(100..200), false, 1 << 20);
+        file.purge.request(now, true);
+        file.check_appends_ended(now);
     }
 }

@@ -17,6 +17,7 @@ use crate::file::REQUEST_BYTES;
 use crate::inode::{Attributes, Linux};
 use crate::marks::{Mark, Race};
 use crate::pages::PAGE_BYTES;
+use crate::workloads::WRITERS;
 use crate::world::World;
 
 const INO: Ino = Ino(2);
@@ -260,6 +261,24 @@ impl World {
         );
     }
 
+    /// The first pass of a write with `RWF_APPEND`. Returns whether it was applied at its offset, and not found misplaced.
+    pub(crate) async fn try_at_offset(&self, caller: Caller, access: Access, data: &[u8]) -> bool {
+        let Access::Write { range, .. } = access.clone() else {
+            unreachable!("{access:?} is no write");
+        };
+        let mut is_applied = false;
+        let call = |permit: Permit| {
+            if permit.may_append && range.start != self.client.borrow().size() {
+                return Outcome::Failed;
+            }
+            is_applied = true;
+            self.change(&Change::Write(range.start, data.to_vec()));
+            Outcome::Done(range.end - range.start)
+        };
+        self.access(caller, access, call).await;
+        is_applied
+    }
+
     /// WRITE or FALLOCATE. Without a change, the client refuses it.
     pub(crate) async fn serve_change(
         &self,
@@ -313,11 +332,15 @@ impl World {
         size: Option<u64>,
         is_rollback: bool,
     ) -> u64 {
+        // The kernel may skip this after a buffered write.
+        if size.is_some() && !is_rollback && !self.tasks.one_in(4) {
+            self.dispatch(Event::PrivilegesChecked);
+        }
         let (machine, now) = (&self.adapter.machine, self.tasks.now());
         // Only an ftruncate that does not shrink the file may need procfs to tell it from a rollback.
         let is_ignored = |size| match machine.borrow().rollback(now, INO, caller, size) {
             Rollback::Likely => is_rollback || size < self.inode.size.get(),
-            Rollback::Possible | Rollback::No => false,
+            Rollback::Possible | Rollback::Unlikely | Rollback::No => false,
         };
         match size {
             Some(size) if !is_ignored(size) => {
@@ -371,7 +394,7 @@ impl World {
             self.permit(|token| Event::Report(caller, Report::Opened, token))
                 .await;
         }
-        if mode.can_dirty && !mode.writes_directly {
+        if thread < WRITERS {
             self.dispatch(Event::Writable(handle));
         }
         (handle, keeps_pages)

@@ -62,6 +62,7 @@ impl Client {
                 generation: 0,
                 change: 0,
                 is_leased: false,
+                accepts_writes: false,
                 permissions: (0o644, 0, 0),
             },
             change: 0,
@@ -108,11 +109,13 @@ impl World {
         self.tasks.until(is_available).await;
         let mut client = self.client.borrow_mut();
         (client.known.is_leased, client.known.generation) = (true, client.remote_changes);
+        client.known.accepts_writes = true;
         client.stat();
     }
 
     pub(crate) fn on_purged(&self, is_empty: bool) {
         self.client.borrow_mut().known.is_leased = !is_empty;
+        self.client.borrow_mut().known.accepts_writes = !is_empty;
         self.dispatch(Event::PurgeAcknowledged);
         if !is_empty {
             self.dispatch(Event::Purge);

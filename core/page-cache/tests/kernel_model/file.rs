@@ -21,6 +21,8 @@ pub(crate) const REQUEST_BYTES: u64 = 2 * PAGE_BYTES;
 pub(crate) struct Write {
     /// `None` appends.
     pub(crate) offset: Option<u64>,
+    /// It appends by `RWF_APPEND`, which its requests do not show.
+    pub(crate) hides_append: bool,
     pub(crate) data: Vec<u8>,
     /// A direct handle sends all requests at once, as for io_submit(2).
     pub(crate) is_async: bool,
@@ -53,7 +55,8 @@ impl File {
         if world.tasks.one_in(2) {
             world.getattr(caller, Report::Entry).await;
         }
-        let (handle, keeps_pages) = world.serve_open(thread, mode, truncates).await;
+        let is_atomic = truncates && world.truncates_at_open;
+        let (handle, keeps_pages) = world.serve_open(thread, mode, is_atomic).await;
         caller.handle = Some(handle);
         world.tasks.pause().await;
         if mode.can_dirty {
@@ -64,7 +67,7 @@ impl File {
                 .until(|| world.inode.parallel_writes.get() == 0)
                 .await;
         }
-        if truncates {
+        if is_atomic {
             world.inode.invalidate_attributes();
             world.inode.size.set(0);
             world.truncate_pages(ALL).await;
@@ -76,11 +79,16 @@ impl File {
         } else if !keeps_pages {
             world.invalidate_pages(ALL).await;
         }
-        Self {
+        let file = Self {
             world: world.clone(),
             caller,
             mode,
+        };
+        if truncates && !is_atomic {
+            file.with_inode_lock(world.setattr(file.without_handle(), Some(0), false))
+                .await;
         }
+        file
     }
 
     pub(crate) async fn close(self) {
@@ -149,6 +157,7 @@ impl File {
         self.with_inode_lock(async {
             self.world.flush_pages(&ALL).await;
             self.world.sync_writes().await;
+            self.world.dispatch(Event::Synced);
         })
         .await;
     }
@@ -290,7 +299,7 @@ impl File {
     fn access(&self, write: &Write, range: Range<u64>) -> Access {
         Access::Write {
             range,
-            is_append: write.offset.is_none(),
+            is_append: write.offset.is_none() && !write.hides_append,
             is_direct: self.mode.writes_directly,
         }
     }
@@ -298,12 +307,21 @@ impl File {
     /// Sends one part of a write that begins at `start`. Returns whether it has succeeded.
     async fn send(&self, write: &Write, start: u64, part: Range<u64>) -> bool {
         let data = write.data[index(part.start - start)..index(part.end - start)].to_vec();
+        let succeeds = part.end - start <= write.quota;
+        let mut access = self.access(write, part.clone());
+        if write.hides_append && succeeds {
+            if (self.world.try_at_offset(self.caller, access.clone(), &data)).await {
+                self.world.tasks.pause().await;
+                return true;
+            }
+            if let Access::Write { is_append, .. } = &mut access {
+                *is_append = true;
+            }
+        }
         let change = match write.offset {
             Some(_) => Change::Write(part.start, data),
             None => Change::Append(data),
         };
-        let succeeds = part.end - start <= write.quota;
-        let access = self.access(write, part);
         self.world
             .serve_change(self.caller, access, succeeds.then_some(change))
             .await;
@@ -344,6 +362,10 @@ impl File {
                 own.any(|page| page.byte(*at).get() == 0)
             };
             let zeroed = Vec::from_iter((done..end).filter(is_zeroed));
+            world.check(
+                zeroed.is_empty() || self.mode.can_dirty,
+                format_args!("the request of a write-only handle was zeroed"),
+            );
             if !zeroed.is_empty() || (world.linux == Linux::V7_3 && world.tasks.one_in(8)) {
                 let access = self.access(write, done..end);
                 world.probe_write(self.caller, access, &zeroed).await;

@@ -43,6 +43,8 @@ pub(crate) struct Inode {
     pub(crate) caching_handles: Cell<u32>,
     /// The thread that has a SETATTR reply and waits for a CPU, or 0.
     pub(crate) woken: Cell<u32>,
+    /// The size in that reply, if it is a truncation's.
+    pub(crate) truncated_to: Cell<Option<u64>>,
     has_attributes: Cell<bool>,
     mtime: Cell<u64>,
 }
@@ -114,7 +116,9 @@ impl World {
         }
         let new = self.serve_setattr(caller, size, is_rollback).await;
         self.inode.woken.set(caller.thread);
+        self.inode.truncated_to.set(size.map(|_| new));
         self.tasks.pause().await;
+        self.inode.truncated_to.set(None);
         self.inode.woken.set(0);
         self.inode.invalidate_attributes();
         let old = self.inode.size.replace(new);

@@ -164,6 +164,13 @@ impl World {
         let data = self.serve_read(caller, Access::Fill, range.clone()).await;
         let end = range.start + data.len() as u64;
         if end < range.end.min(self.inode.size.get()) {
+            self.check(
+                self.inode
+                    .truncated_to
+                    .get()
+                    .is_none_or(|new| new >= self.inode.size.get()),
+                format_args!("a short read precedes its truncation, and is padded with zeros"),
+            );
             self.mark_if(self.inode.accept(version, end), Mark::ShortReadLoweredSize);
         }
         self.trace(format_args!("filled {range:?} with {data:?}"));

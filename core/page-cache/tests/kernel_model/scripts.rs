@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use polyfs_page_cache::{
-    Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, PageCache, Permit, Report,
-    RequestId,
+    Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, PageCache, Permit,
+    Report, RequestId, Rollback,
 };
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::Handle;
+use polyfs_schema::vfs::{Handle, OpenFlags};
 
 const INO: Ino = Ino(2);
 const HANDLE: Handle = Handle(1);
@@ -16,6 +16,7 @@ const MODE: OpenMode = OpenMode {
     writes_directly: false,
     can_dirty: true,
     is_synchronous: false,
+    writes_at_offsets: false,
 };
 
 /// One leased file. A request's token is its name.
@@ -23,6 +24,7 @@ struct Script {
     cache: PageCache<&'static str>,
     now: Instant,
     size: u64,
+    generation: u64,
 }
 
 impl Script {
@@ -35,18 +37,53 @@ impl Script {
             waiting_writes_max: 48,
         });
         let now = Instant(0);
-        Self { cache, now, size }
+        Self {
+            cache,
+            now,
+            size,
+            generation: 1,
+        }
     }
 
     fn send(&mut self, event: Event<&'static str>) -> Vec<Action<&'static str>> {
         let content = Content {
             size: self.size,
-            generation: 1,
+            generation: self.generation,
             change: 1,
             is_leased: true,
+            accepts_writes: true,
             permissions: (0o644, 0, 0),
         };
         self.cache.handle(self.now, INO, || Some(content), event)
+    }
+
+    /// A file that the kernel has looked up, and opened for writing.
+    fn open(size: u64, mode: OpenMode) -> Self {
+        let mut file = Self::new(size);
+        file.send(Event::Report(caller(1), Report::Entry(size), "lookup"));
+        file.send(Event::Opened {
+            handle: HANDLE,
+            mode,
+            keeps_pages: false,
+        });
+        file.send(Event::Writable(HANDLE));
+        file
+    }
+
+    fn finish(
+        &mut self,
+        id: u64,
+        outcome: Outcome,
+        name: &'static str,
+    ) -> Vec<Action<&'static str>> {
+        self.send(Event::Finish(RequestId(id), outcome, name))
+    }
+
+    /// Caches a page.
+    fn fill(&mut self, start: u64) {
+        self.begin(99, Access::Fill(start..start + 4096));
+        let bytes = (self.size - start).min(4096);
+        assert!(permit(self.finish(99, Outcome::Done(bytes), "fill"), "fill").is_some());
     }
 
     #[track_caller]
@@ -56,9 +93,34 @@ impl Script {
     }
 }
 
+fn write_only() -> OpenMode {
+    let flags = OpenFlags {
+        write: true,
+        ..OpenFlags::default()
+    };
+    OpenMode::new(flags, true)
+}
+
+const fn write(range: std::ops::Range<u64>, is_direct: bool) -> Access {
+    Access::Write {
+        range,
+        is_append: false,
+        is_direct,
+    }
+}
+
 const fn caller(thread: u32) -> Caller {
     let handle = Some(HANDLE);
     Caller { thread, handle }
+}
+
+#[track_caller]
+fn job(actions: &[Action<&'static str>]) -> JobId {
+    let started = actions.iter().find_map(|action| match action {
+        Action::DropPages { job, .. } => Some(*job),
+        _ => None,
+    });
+    started.unwrap_or_else(|| panic!("no job in {actions:?}"))
 }
 
 fn permit(actions: Vec<Action<&'static str>>, name: &str) -> Option<Permit> {
@@ -104,4 +166,168 @@ fn a_stat_does_not_wait_for_a_local_copy() {
     let raises = |it: &Action<_>| matches!(it, Action::RaiseSize(size) if *size == file.size);
     assert!(actions.iter().any(raises), "{actions:?}");
     assert!(permit(file.send(Event::Raised), "stat").is_some());
+}
+
+#[test]
+fn a_copy_discards_no_bytes_that_a_mapping_could_store_to() {
+    let file = Script::open(10_000, MODE);
+    for (range, is_safe) in [
+        (512..8192, false),
+        (4096..9999, false),
+        (4096..8192, true),
+        (4096..10_000, true),
+    ] {
+        assert_eq!(file.cache.may_copy_to(INO, &range), is_safe, "{range:?}");
+    }
+    let file = Script::open(10_000, write_only());
+    assert!(file.cache.may_copy_to(INO, &(512..9999)));
+}
+
+#[test]
+fn a_write_that_was_queued_during_an_upgrade_is_checked_for_zeros() {
+    for (delay_seconds, is_checked) in [(0, true), (60, false)] {
+        let mut file = Script::new(100);
+        file.send(Event::Inherited(HANDLE, MODE));
+        file.send(Event::InheritedZeroedEnd);
+        file.now = file.now + Duration::from_secs(delay_seconds);
+        assert_eq!(file.cache.was_end_zeroed(file.now, INO), is_checked);
+        let exposed = file.begin(1, write(100..200, false)).exposed;
+        assert_eq!(exposed, is_checked.then_some(100..200));
+    }
+}
+
+#[test]
+fn only_a_truncation_without_a_check_of_privileges_may_be_a_rollback() {
+    let mut file = Script::open(100, write_only());
+    let guess = |file: &Script, size| file.cache.rollback(file.now, INO, caller(0), size);
+    assert_eq!(guess(&file, 100), Rollback::Possible);
+    assert_eq!(guess(&file, 99), Rollback::Unlikely);
+    file.send(Event::PrivilegesChecked);
+    file.send(Event::Report(caller(2), Report::InodeLocked, "lock"));
+    assert_eq!(guess(&file, 100), Rollback::Unlikely);
+    file.send(Event::Synced);
+    assert_eq!(guess(&file, 100), Rollback::Possible);
+}
+
+#[test]
+fn a_purge_stops_waiting_for_an_append_that_does_not_return() {
+    let mut file = Script::open(0, write_only());
+    assert!(file.begin(1, write(0..4096, true)).may_append);
+    file.size = 4096;
+    file.send(Event::Finish(RequestId(1), Outcome::Done(4096), "write"));
+    assert!(file.send(Event::Purge).is_empty());
+    assert!(file.cache.poll_inode_lock(INO));
+    file.now = file.now + Duration::from_secs(1);
+    let actions = file.send(Event::Tick);
+    assert!(
+        matches!(actions[..], [Action::DropPages { .. }]),
+        "{actions:?}"
+    );
+}
+
+/// Otherwise a write-back of the page would zero the bytes that the write has added.
+#[test]
+fn a_fill_behind_a_local_write_waits_for_the_raise_beside_an_invalidation() {
+    let mut file = Script::open(100, MODE);
+    file.cache.set_write_back_zeroes(true);
+    file.fill(0);
+    file.begin(1, write(100..200, false));
+    file.size = 200;
+    file.finish(1, Outcome::Done(100), "write");
+    file.begin(2, Access::Fill(0..4096));
+    let readers = job(&file.finish(2, Outcome::Done(200), "fill"));
+    let actions = file.send(Event::Dropped(readers));
+    assert!(
+        matches!(actions[..], [Action::RaiseSize(200)]),
+        "{actions:?}"
+    );
+    assert!(permit(file.send(Event::Raised), "fill").is_some());
+}
+
+/// Otherwise the reply to the rollback would extend the file, and the kernel would zero the cached bytes in between.
+#[test]
+fn the_size_is_raised_for_a_part_that_ends_after_another_has_failed() {
+    let mut file = Script::open(100, write_only());
+    file.fill(0);
+    let first = Event::Begin(RequestId(1), caller(1), write(100..200, true), "first");
+    let repair = job(&file.send(first));
+    let second = Event::Begin(RequestId(2), caller(1), write(200..300, true), "second");
+    let other_repair = job(&file.send(second));
+    file.finish(2, Outcome::Failed, "second");
+    file.size = 200;
+    file.finish(1, Outcome::Done(100), "first");
+    file.send(Event::Dropped(repair));
+    assert!(permit(file.send(Event::Dropped(other_repair)), "first").is_none());
+    assert!(permit(file.send(Event::Raised), "first").is_some());
+}
+
+#[test]
+fn a_rollback_that_cannot_wait_for_a_raise_keeps_the_kernels_size() {
+    let mut file = Script::open(100, write_only());
+    file.fill(0);
+    (file.size, file.generation) = (200, 2);
+    let actions = file.send(Event::Report(caller(1), Report::Set(200), "rollback"));
+    assert_eq!(permit(actions, "rollback").unwrap().size, Some(100));
+}
+
+#[test]
+fn a_partial_write_does_not_make_the_copy_of_a_dropped_page_current() {
+    let mut file = Script::open(4096, MODE);
+    file.cache.config_mut().awaits_write_back = false;
+    file.fill(0);
+    file.now = file.now + Duration::from_secs(1);
+    let pass = job(&file.send(Event::Purge));
+    let drain = job(&file.send(Event::Dropped(pass)));
+    file.send(Event::Dropped(drain));
+    file.send(Event::PurgeAcknowledged);
+    file.generation = 2;
+    file.begin(1, write(5..6, false));
+    file.finish(1, Outcome::Done(1), "write");
+    let late = file.begin(2, Access::WriteBack(0..4096));
+    assert_eq!(late.generation(), Some(1));
+}
+
+#[test]
+fn the_copy_of_a_page_that_a_write_has_dropped_replaces_no_later_change() {
+    let mut file = Script::open(4096, MODE);
+    file.cache.config_mut().awaits_write_back = false;
+    file.fill(0);
+    let event = Event::Begin(RequestId(1), caller(1), write(5..6, true), "write");
+    let repair = job(&file.send(event));
+    file.send(Event::Dropped(repair));
+    file.finish(1, Outcome::Done(1), "write");
+    let late = file.begin(2, Access::WriteBack(0..4096));
+    assert_eq!(late.generation(), Some(1));
+}
+
+#[test]
+fn a_write_at_an_earlier_size_is_no_append_once_that_is_raised() {
+    let mut file = Script::open(100, write_only());
+    file.begin(1, Access::Truncate(0));
+    file.size = 0;
+    file.finish(1, Outcome::Done(0), "truncate");
+    file.size = 50;
+    let setter = job(&file.send(Event::Tick));
+    file.send(Event::Dropped(setter));
+    assert!(file.cache.may_append_at(INO, 0) && file.cache.poll_inode_lock(INO));
+    let (thread, handle) = (2, None);
+    file.send(Event::Report(
+        Caller { thread, handle },
+        Report::InodeLocked,
+        "lock",
+    ));
+    assert!(permit(file.send(Event::Raised), "lock").is_some());
+    assert!(!file.cache.may_append_at(INO, 0) && file.cache.may_append_at(INO, 50));
+}
+
+#[test]
+fn a_purge_does_not_wait_for_an_append_whose_thread_has_unlocked() {
+    let mut file = Script::open(0, write_only());
+    file.begin(1, write(0..4096, true));
+    file.size = 4096;
+    file.finish(1, Outcome::Done(4096), "write");
+    file.now = file.now + Duration::from_millis(10);
+    assert!(file.send(Event::Purge).is_empty());
+    assert!(file.send(Event::Locking(caller(2))).is_empty());
+    job(&file.send(Event::Locking(caller(1))));
 }

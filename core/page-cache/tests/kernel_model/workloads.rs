@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use polyfs_page_cache::{OpenMode, Report};
+use polyfs_schema::vfs::OpenFlags;
 
 use crate::adapter::NO_CALLER;
 use crate::client::{Change, within};
@@ -17,12 +18,12 @@ use crate::pages::{ALL, PAGE_BYTES};
 use crate::world::World;
 
 /// Threads 0 to 2 write, and thread 0 is on the other mount. Higher ones are bystanders.
-const WRITERS: u32 = 3;
+pub(crate) const WRITERS: u32 = 3;
 /// Stripes share pages, and some contain a whole one.
 const STRIPE_BYTES: u64 = PAGE_BYTES + 1;
 /// A file that is merely open learns of growth within this time.
 const PUSH_TIME: Duration = Duration::from_millis(600);
-/// The same after a race with O_TRUNC.
+/// The same after a race with O_TRUNC, on a connection that has `FUSE_ATOMIC_O_TRUNC`.
 const LATE_PUSH_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,11 +93,13 @@ impl Programs {
         let idle = match idle {
             Some(file) => {
                 tasks
-                    .sleep(if workload == Workload::Conflicts {
-                        LATE_PUSH_TIME
-                    } else {
-                        PUSH_TIME
-                    })
+                    .sleep(
+                        if workload == Workload::Conflicts && world.truncates_at_open {
+                            LATE_PUSH_TIME
+                        } else {
+                            PUSH_TIME
+                        },
+                    )
                     .await;
                 file
             }
@@ -217,18 +220,21 @@ impl Programs {
     async fn open(&self, thread: u32, truncates: bool) -> File {
         let (world, writes) = (&self.world, thread < WRITERS);
         let maps_direct = world.linux > Linux::V6_1;
-        let appends = self.workload == Workload::Log;
-        let writes_directly = writes && (world.tasks.one_in(2) || (appends && maps_direct));
+        let writes_directly = writes && world.tasks.one_in(2);
         // Writes run in parallel only while every writer is direct, and none has a mapping.
         let is_parallel =
             writes && world.linux == Linux::V7_3 && self.favourites[0].is_multiple_of(4);
-        let mode = OpenMode {
-            writes_directly: writes_directly || is_parallel,
-            can_dirty: writes
-                && !is_parallel
-                && (!writes_directly || (maps_direct && world.tasks.one_in(2))),
-            ..OpenMode::default()
+        let read = !writes
+            || (!is_parallel && (!writes_directly || (maps_direct && world.tasks.one_in(2))));
+        let append = writes_directly && !is_parallel && world.tasks.one_in(2);
+        let flags = OpenFlags {
+            read,
+            write: writes,
+            append,
+            direct: is_parallel || (writes_directly && read && !append),
+            ..OpenFlags::default()
         };
+        let mode = OpenMode::new(flags, maps_direct);
         File::open(world, thread, mode, truncates).await
     }
 
@@ -418,10 +424,14 @@ impl Programs {
 
     async fn write(&self, file: &File, offset: Option<u64>, bytes: u64) {
         let tasks = &self.world.tasks;
+        let lacks_append_flag = !file.mode.writes_directly || file.mode.writes_at_offsets;
+        let hides_append = offset.is_none() && lacks_append_flag && tasks.one_in(2);
         let mut write = Write {
             offset,
+            hides_append,
             data: self.data(bytes),
-            is_async: tasks.one_in(2),
+            // The later parts of such an append would not show that they belong to it.
+            is_async: tasks.one_in(2) && (!hides_append || bytes <= REQUEST_BYTES),
             quota: if tasks.one_in(8) {
                 tasks.draw(0..bytes)
             } else {
@@ -471,14 +481,12 @@ impl Programs {
     fn check_stored(&self) {
         let found = self.world.client.borrow().file.clone();
         let expected = self.expected.replace(found.clone());
-        // Another mount may append between the requests of one record.
-        let is_in_order = |record: &Vec<u8>| {
-            let mut rest = found.iter();
-            record.iter().all(|byte| rest.any(|it| it == byte))
+        let is_whole = |record: &Vec<u8>| {
+            record.is_empty() || found.windows(record.len()).any(|it| it == record)
         };
         let is_intact = match self.workload {
             Workload::Log => {
-                found.len() == expected.len() && self.records.borrow().iter().all(is_in_order)
+                found.len() == expected.len() && self.records.borrow().iter().all(is_whole)
             }
             Workload::Locked | Workload::Stripes | Workload::Growth | Workload::DirtyEnd => {
                 found == expected

@@ -16,6 +16,8 @@ use crate::scheduler::Scheduler;
 pub(crate) struct State {
     pub(crate) tasks: Scheduler,
     pub(crate) linux: Linux,
+    /// The connection has `FUSE_ATOMIC_O_TRUNC`, like one that release 0.4.0 has negotiated.
+    pub(crate) truncates_at_open: bool,
     pub(crate) inode: Inode,
     pub(crate) mapping: Mapping,
     pub(crate) adapter: Adapter,
@@ -50,6 +52,7 @@ impl World {
         let linux = tasks.pick(&[Linux::V6_1, Linux::V6_12, Linux::V7_3]);
         Self(Rc::new(State {
             linux,
+            truncates_at_open: seed % 8 == 5,
             inode: Inode::default(),
             mapping: Mapping::new(!tasks.one_in(4)),
             adapter: Adapter::new(linux),
