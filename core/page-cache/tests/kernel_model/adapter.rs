@@ -119,18 +119,11 @@ impl World {
                 readers,
                 drains,
             } => {
-                self.drop_pages(job, ranges, tail).await;
+                self.drop_pages(job, ranges, tail, &readers).await;
                 self.tasks
                     .until(|| self.adapter.unsent.borrow().is_empty())
                     .await;
-                for thread in readers {
-                    self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
-                    self.tasks
-                        .until(|| {
-                            !self.mapping.is_copying(thread) && self.inode.woken.get() != thread
-                        })
-                        .await;
-                }
+                self.await_threads(&readers).await;
                 if drains {
                     self.drain_write_backs().await;
                 }
@@ -155,7 +148,22 @@ impl World {
         self.dispatch(event);
     }
 
-    async fn drop_pages(&self, job: JobId, ranges: Vec<Range<u64>>, tail: Option<Range<u64>>) {
+    async fn await_threads(&self, threads: &[u32]) {
+        for &thread in threads {
+            self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
+            self.tasks
+                .until(|| !self.mapping.is_copying(thread) && self.inode.woken.get() != thread)
+                .await;
+        }
+    }
+
+    async fn drop_pages(
+        &self,
+        job: JobId,
+        ranges: Vec<Range<u64>>,
+        tail: Option<Range<u64>>,
+        readers: &[u32],
+    ) {
         for range in ranges {
             self.notify_invalidate(range).await;
         }
@@ -163,6 +171,7 @@ impl World {
             let is_locked = self.mapping.is_locked_for_write(tail.start);
             self.mark_if(is_locked, Mark::TailLocked);
             if is_locked {
+                self.await_threads(readers).await;
                 self.dispatch(Event::Stalled(job));
             }
             self.notify_invalidate(tail).await;
