@@ -706,7 +706,7 @@ impl<R: Runtime> Inner<R> {
                 }
             }
         }
-        self.grow_if_short().await;
+        self.grow_if_short();
         if full {
             self.runtime.sleep(FULL_PAUSE).await;
         }

@@ -57,7 +57,7 @@ impl<R: Runtime> Inner<R> {
     }
 
     /// Starts creating a spare segment if there are too few.
-    pub(super) async fn grow_if_short(self: &Arc<Self>) {
+    pub(super) fn grow_if_short(self: &Arc<Self>) {
         // Only the batch task calls this. The next segment's number is unknown until the previous one is adopted.
         if self.growing.load(Ordering::Acquire) {
             return;
