@@ -207,9 +207,11 @@ impl<T> Inode<T> {
             self.size.settled().high,
         );
         let is_unchecked = !self.are_privileges_checked;
-        if is_unchecked && has_failed && size <= high {
+        let follows_failure = has_failed && size <= high;
+        if follows_failure && is_unchecked {
             Rollback::Likely
-        } else if is_unchecked && self.may_append_at(size) {
+        } else if follows_failure || is_unchecked && self.may_append_at(size) {
+            // Any program may have read the attribute, so that alone must not remove another mount's bytes.
             Rollback::Possible
         } else if has_failed || mode.writes_directly || (self.size.visible()..=high).contains(&size)
         {

@@ -6,6 +6,8 @@ use fuser::{InitFlags, KernelConfig};
 pub(crate) const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The background requests (read-ahead, write-back, asynchronous I/O) that every connection allows.
 const BACKGROUND_MIN: u16 = 64;
+/// The mount holds a copy of each, of up to [`WRITE_BYTES_MAX`].
+const BACKGROUND_MAX: u16 = 256;
 /// Beyond this many, the kernel starts no read-ahead or write-back that can wait.
 const CONGESTION_THRESHOLD: u16 = 48;
 /// Threads that read requests from the kernel.
@@ -44,11 +46,16 @@ pub(crate) struct Features {
     pub(crate) background_max: u16,
 }
 
-/// The most background requests that the kernel grants to any user.
+/// See [`Features::write_back_zeroes`].
+pub(crate) const fn write_back_zeroes(protocol_minor: u32) -> bool {
+    protocol_minor >= 44
+}
+
+/// The most background requests that the kernel grants to any user, and that the mount has memory for.
 fn background_max() -> u16 {
     let limit = std::fs::read_to_string("/sys/module/fuse/parameters/max_user_bgreq");
     let limit = limit.ok().and_then(|text| text.trim().parse().ok());
-    limit.unwrap_or(0).max(BACKGROUND_MIN)
+    limit.unwrap_or(0).clamp(BACKGROUND_MIN, BACKGROUND_MAX)
 }
 
 /// `is_inherited`: an earlier worker has negotiated the capabilities that `config` offers.
@@ -102,7 +109,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Featur
         background_max,
         maps_direct_files: maps.is_ok(),
         awaits_write_back: config.kernel_abi().1 >= 46,
-        write_back_zeroes: config.kernel_abi().1 >= 44,
+        write_back_zeroes: write_back_zeroes(config.kernel_abi().1),
         has_parallel_writes: config.kernel_abi().1 >= 44,
         marks_unprivileged: config
             .capabilities()

@@ -80,8 +80,8 @@ pub(crate) struct CachedHandle {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) writes_at_offsets: bool,
     /// The kernel has not zeroed the file's last page under a write that is still queued. Release 0.4.0 does not say.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_end_intact: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) is_end_intact: Option<bool>,
 }
 
 /// The adapter's part of the locks. The client's record has the locks themselves.

@@ -18,7 +18,7 @@ use crate::adapter::Adapter;
 use crate::context::Context;
 use crate::mount::mountpoint;
 use crate::notify::notifier::{Notifier, spawn_isolated};
-use crate::protocol::capabilities::READER_THREADS;
+use crate::protocol::capabilities::{READER_THREADS, write_back_zeroes};
 use crate::readers::Readers;
 use crate::saved::record::{CachedHandle, MountInfo, Record};
 
@@ -52,7 +52,7 @@ impl AdapterState {
             uses_cache: true,
             has_direct_writer: mode.writes_directly,
             writes_at_offsets: mode.writes_at_offsets,
-            is_end_intact: !self.cx.pages.was_end_zeroed(ino),
+            is_end_intact: Some(!self.cx.pages.was_end_zeroed(ino)),
         };
         Record {
             client,
@@ -78,7 +78,9 @@ impl AdapterState {
             };
             let (pages, ino) = (&self.cx.pages, self.cx.numbers.ino(INodeNo(open.ino)));
             pages.handle(ino, Event::Inherited(Handle(open.handle), mode));
-            if !open.is_end_intact {
+            let protocol = self.readers.protocol.get();
+            let never_zeroes = protocol.is_some_and(|it| !write_back_zeroes(it.minor));
+            if !open.is_end_intact.unwrap_or(never_zeroes) {
                 pages.handle(ino, Event::InheritedZeroedEnd);
             }
         }

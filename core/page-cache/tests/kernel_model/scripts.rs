@@ -210,6 +210,17 @@ fn only_a_truncation_without_a_check_of_privileges_may_be_a_rollback() {
 }
 
 #[test]
+fn a_bystanders_check_of_privileges_does_not_make_a_rollback_a_truncation() {
+    let mut file = Script::open(100, write_only());
+    file.begin(1, write(100..200, true));
+    file.finish(1, Outcome::Failed, "write");
+    let guess = |file: &Script| file.cache.rollback(file.now, INO, caller(1), 100);
+    assert_eq!(guess(&file), Rollback::Likely);
+    file.send(Event::PrivilegesChecked);
+    assert_eq!(guess(&file), Rollback::Possible);
+}
+
+#[test]
 fn a_purge_stops_waiting_for_an_append_that_does_not_return() {
     let mut file = Script::open(0, write_only());
     assert!(file.begin(1, write(0..4096, true)).may_append);
