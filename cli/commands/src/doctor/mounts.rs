@@ -133,8 +133,8 @@ fn stranded_files(point: &Path) -> Option<Finding> {
         Ok((false, false)) => format!("sudo ls -lAR {}", quoted(&name)),
         Ok((false, true)) => format!(
             r#"sudo unshare --mount sh -c 'mount --bind "$0" /mnt && ls -lAR "/mnt/$1"' {} {}"#,
-            quoted(&parent.to_string_lossy()),
-            quoted(&point.file_name()?.to_string_lossy())
+            quoted(parent.to_string_lossy()),
+            quoted(point.file_name()?.to_string_lossy())
         ),
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => {

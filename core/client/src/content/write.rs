@@ -50,12 +50,8 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     else {
         unreachable!("the caller tells these apart");
     };
-    let flags = cx
-        .files
-        .handles
-        .get(handle)
-        .map(|opened| opened.flags)
-        .unwrap_or_default();
+    let opened = cx.files.handles.get(handle);
+    let flags = opened.map(|it| it.flags).unwrap_or_default();
     let (now, wall) = (
         cx.env.now.mono,
         cx.env.now.wall.or_seen(cx.metadata.hints.latest_time()),

@@ -61,7 +61,10 @@ impl World {
             DataFound::Reply(DataReply::Sealed(reply), payload) => (reply, payload),
             DataFound::Reply(DataReply::Done, payload) => return Some(payload),
             DataFound::Error(FsError::Io) => return None,
-            other => panic!("unexpected {other:?}"),
+            other @ (DataFound::Reply(..)
+            | DataFound::Error(_)
+            | DataFound::Refused(_)
+            | DataFound::RaiseFence { .. }) => panic!("unexpected {other:?}"),
         };
         self.covered
             .extend((!payload.is_empty()).then_some("overlay"));

@@ -57,10 +57,7 @@ fn the_mtime_is_held_back_across_writes_and_syncs() {
 /// The kernel would drop the pages of a mapping, and with them a direct read into one.
 #[test]
 fn no_stat_drops_the_pages_after_a_write_back() {
-    let mut net = Net::new(2, 1);
-    let (ino, handle) = create(&mut net, 0);
-    write(&mut net, 0, (ino, handle), 0, b"old");
-    sync(&mut net, 0, ino);
+    let (mut net, (ino, handle)) = with_content(2, 1, b"old");
     let write_back = Call::Write {
         ino,
         handle,
@@ -68,7 +65,7 @@ fn no_stat_drops_the_pages_after_a_write_back() {
         data: Bytes::from_static(b"new"),
         mapped: true,
     };
-    net.call(0, write_back).unwrap();
+    net.call(write_back).unwrap();
     for _ in 0..5000 {
         let stat = reply(&mut net, (ino, handle), AttrRequest::Stat);
         assert_eq!(stat, AttrReply::Unstored);
