@@ -2,6 +2,7 @@
 
 use openraft::Raft;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
+use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{RaftReply, Refused, TransferRefusal};
 
@@ -15,8 +16,11 @@ const WAITS_MAX: u32 = 5;
 /// The leader serves nothing meanwhile, and an election would begin only a timeout after its last append.
 pub(super) async fn handle<R: Runtime>(
     raft: &Raft<TypeConfig<R>, GroupState<R>>,
-    request: TransferLeaderRequest<TypeConfig<R>>,
+    mut request: TransferLeaderRequest<TypeConfig<R>>,
 ) -> Result<RaftReply, Refused> {
+    if has_had_since_start(raft, &request) {
+        request = TransferLeaderRequest::new(*request.from_leader(), *request.to_node_id(), None);
+    }
     let mut waits = 1;
     loop {
         let result = raft.handle_transfer_leader(request.clone()).await;
@@ -25,6 +29,18 @@ pub(super) async fn handle<R: Runtime>(
             taken => return Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
         }
     }
+}
+
+/// Whether the log had the leader's last index when Raft started. openraft counts only later appends as flushed, and in an
+/// idle group none comes.
+fn has_had_since_start<R: Runtime>(
+    raft: &Raft<TypeConfig<R>, GroupState<R>>,
+    request: &TransferLeaderRequest<TypeConfig<R>>,
+) -> bool {
+    let flushed = raft.watch_log_progress().get();
+    let last_index = raft.metrics().borrow_watched().last_log_index;
+    flushed.is_none_or(|it| it.last_log_id.is_none())
+        && last_index >= request.last_log_id().map(|it| it.index)
 }
 
 fn transfer_refusal<R: Runtime>(error: TransferLeaderError<TypeConfig<R>>) -> TransferRefusal {
