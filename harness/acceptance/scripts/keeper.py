@@ -268,7 +268,7 @@ def refuse_upgrades() -> None:
     refuser.write_text(REFUSER)
     refuser.chmod(0o755)
     CONFIG.write_text("not TOML")
-    for binary, reason in ((CONFIG, "cannot run"), (refuser, "unknown version"), (POLYFS, "configuration")):
+    for binary, reason in ((CONFIG, "cannot run"), (refuser, "unknown version"), (POLYFS, "line 1 is not")):
         install(binary)
         result = polyfs("reload")
         assert result.returncode == 1 and reason in result.stderr, result.stderr
