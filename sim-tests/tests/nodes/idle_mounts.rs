@@ -223,9 +223,9 @@ fn a_new_leader_does_not_wait_for_a_dormant_mount() {
         }
         // The call also needs the master, whose election may come later than that of a quiescent region.
         let is_led = |group| cluster.leader(group).is_some_and(|leader| leader != old);
-        let limit = time::Instant::now() + Duration::from_secs(30);
+        let began = time::Instant::now();
         while !is_led(group) || case < 2 && !is_led(GroupId::MASTER) {
-            assert!(time::Instant::now() < limit, "case {case}: no new leader");
+            assert!(began.elapsed().as_secs() < 30, "case {case}: no new leader");
             time::sleep(Duration::from_millis(10)).await;
         }
         let elected = time::Instant::now();
