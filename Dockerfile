@@ -1,6 +1,6 @@
 # docker build -t polyfs .
 # rootfs.sh also takes ssh and the CA certificates from this image.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # `release` builds several times faster, and runs up to a quarter slower.
 ARG PROFILE=dist
 WORKDIR /src

@@ -34,7 +34,7 @@ jobs:
     needs: version
     runs-on: ubuntu-24.04
     # The Dockerfile's build image. Its glibc is the oldest that the packages run on, and the cross build needs Debian.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     strategy:
       fail-fast: false

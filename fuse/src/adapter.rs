@@ -6,14 +6,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCopyFileRange,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, Whence, WriteFlags, XattrFlags,
 };
 use polyfs_page_cache::Event;
 use polyfs_schema::attr::{FileKind, NewInode, SetAttr};
@@ -136,9 +136,8 @@ impl Filesystem for Adapter {
         _request: &Request,
         _ino: INodeNo,
         _fh: FileHandle,
-        _notifier: fuser::PollNotifier,
         _events: fuser::PollEvents,
-        _flags: fuser::PollFlags,
+        _notifier: Option<fuser::PollNotifier>,
         reply: fuser::ReplyPoll,
     ) {
         reply.error(Errno::ENOSYS);
@@ -150,7 +149,6 @@ impl Filesystem for Adapter {
         _request: &Request,
         _ino: INodeNo,
         _fh: Option<FileHandle>,
-        _flags: u32,
         _mask: fuser::StatxMask,
         reply: fuser::ReplyStatx,
     ) {
@@ -161,11 +159,12 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         kill_suid_gid: bool,
         creator: Owner,
+        labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         self.create(
@@ -177,6 +176,7 @@ impl Filesystem for Adapter {
             flags,
             kill_suid_gid,
             creator,
+            labels,
             reply,
         );
     }
@@ -185,18 +185,8 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
@@ -207,16 +197,16 @@ impl Filesystem for Adapter {
             return replays::setattr(&self.cx, request.into(), ino, reply);
         }
         let set = SetAttr {
-            mode: mode.map(convert::permissions),
-            uid,
-            gid,
-            atime: atime.map(convert::set_time),
-            mtime: mtime.map(convert::set_time),
+            mode: changes.mode.map(|it| it.bits()),
+            uid: changes.uid,
+            gid: changes.gid,
+            atime: changes.atime.map(convert::set_time),
+            mtime: changes.mtime.map(convert::set_time),
             clear_sgid: false,
         };
         let file = (self.cx.numbers.ino(ino), fh.map(handle));
         let caller = self.cx.writer(request, kill_suid_gid);
-        attributes::set(&self.cx, caller, file, set, size, reply);
+        attributes::set(&self.cx, caller, file, set, changes.size, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -233,21 +223,20 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         creator: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         if self.cx.is_replay(request) {
             return replays::make(&self.cx, parent, name, FileKind::Regular, reply);
         }
-        let Some(kind) = convert::kind_of_mode(mode) else {
-            return reply.error(Errno::EINVAL);
-        };
         let new = NewInode {
             rdev,
-            ..new_inode(creator, kind, convert::permissions(mode))
+            ..new_inode(creator, convert::kind(kind), mode.bits())
         };
         let caller = Caller::from(request).with_umask(umask);
         names::make(&self.cx, caller, parent, name, new, reply);
@@ -258,22 +247,22 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         creator: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         if self.cx.is_replay(request) {
             return replays::make(&self.cx, parent, name, FileKind::Directory, reply);
         }
-        let mode = convert::permissions(mode);
         let caller = Caller::from(request).with_umask(umask);
         names::make(
             &self.cx,
             caller,
             parent,
             name,
-            new_inode(creator, FileKind::Directory, mode),
+            new_inode(creator, FileKind::Directory, mode.bits()),
             reply,
         );
     }
@@ -300,6 +289,7 @@ impl Filesystem for Adapter {
         link_name: &OsStr,
         target: &Path,
         creator: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let target = Bytes::copy_from_slice(target.as_os_str().as_bytes());
@@ -376,18 +366,19 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         kill_suid_gid: bool,
         creator: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let caller = self.cx.writer(request, kill_suid_gid).with_umask(umask);
-        let new = new_inode(creator, FileKind::Regular, convert::permissions(mode));
+        let new = new_inode(creator, FileKind::Regular, mode.bits());
         let (entry, flags) = (
             (self.cx.numbers.ino(parent), name),
-            convert::open_flags(flags),
+            convert::open_flags(flags.0),
         );
         opens::create(&self.cx, caller, entry, new, flags, reply);
     }
@@ -610,11 +601,12 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        xattrs::set(&self.cx, request, ino, name, value, flags, reply);
+        xattrs::set(&self.cx, request, ino, name, value, flags.bits(), reply);
     }
 
     fn getxattr(
@@ -645,11 +637,10 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
-        let lock = (start, end, typ, pid);
+        let lock = (start, end, typ, 0);
         self.cx
             .locks
             .test(request.into(), (ino, fh), lock_owner, lock, reply);
@@ -663,7 +654,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -681,7 +672,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -699,10 +690,10 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let Some(mode) = convert::allocate_mode(mode) else {
+        let Some(mode) = convert::allocate_mode(mode.bits()) else {
             return reply.error(errno(FsError::Unsupported));
         };
         let caller = Caller::from(request);
@@ -730,7 +721,7 @@ impl Filesystem for Adapter {
         offset: u64,
         len: u64,
         _flags: fuser::CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         if snapshots::contains(ino_in) {
             return reply.error(Errno::EOPNOTSUPP);
@@ -756,17 +747,13 @@ impl Filesystem for Adapter {
         request: &Request,
         ino: INodeNo,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let what = match whence {
-            libc::SEEK_DATA => SeekWhat::Data,
-            libc::SEEK_HOLE => SeekWhat::Hole,
-            _ => return reply.error(Errno::EINVAL),
-        };
-        let Ok(offset) = u64::try_from(offset) else {
-            return reply.error(Errno::ENXIO);
+            Whence::Data => SeekWhat::Data,
+            Whence::Hole => SeekWhat::Hole,
         };
         let ino = self.cx.numbers.ino(ino);
         let call = Call::Seek {
@@ -776,10 +763,7 @@ impl Filesystem for Adapter {
             what,
         };
         self.cx.call(request, call, move |outcome| match outcome {
-            Ok(Reply::Offset(found)) => match i64::try_from(found) {
-                Ok(found) => reply.offset(found),
-                Err(_) => reply.error(Errno::EOVERFLOW),
-            },
+            Ok(Reply::Offset(found)) => reply.offset(found),
             other => reply.error(failure(other)),
         });
     }

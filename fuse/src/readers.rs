@@ -39,8 +39,6 @@ impl Readers {
     /// Returns whether there was such a worker.
     pub(crate) fn negotiate(&self, config: &mut KernelConfig) -> bool {
         let mut usable = config.capabilities();
-        // Successors take this flag as the sign of a connection from release 0.4.0.
-        usable.remove(InitFlags::FUSE_ATOMIC_O_TRUNC);
         // fuser refuses this on a private mount, which a replayed INIT would not know.
         if config
             .add_capabilities(InitFlags::FUSE_ALLOW_IDMAP)

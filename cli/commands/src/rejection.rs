@@ -41,7 +41,7 @@ pub(crate) fn exit_in_background(flags: &Cluster) -> anyhow::Result<()> {
     std::thread::Builder::new()
         .name("rejection".into())
         .spawn(move || {
-            output::fail(&executor.block_on(wait(address)).into());
+            let _ = output::fail(&executor.block_on(wait(address)).into());
             std::process::exit(1);
         })?;
     Ok(())

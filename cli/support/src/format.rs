@@ -6,7 +6,7 @@ use polyfs_schema::time::Timestamp;
 /// A table without lines.
 pub fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(header);
+    table.load_style(presets::NOTHING).set_header(header);
     table
 }
 

@@ -20,51 +20,63 @@ macro_rules! id {
 
 id!(
     /// A cluster. Chosen at random during bootstrap (P3).
-    ClusterId(u128), "{:032x}"
+    ClusterId(u128),
+    "{:032x}"
 );
 id!(
     /// A data directory. Chosen at random and synced before the first join request (P1).
-    StoreId(u128), "{:032x}"
+    StoreId(u128),
+    "{:032x}"
 );
 id!(
     /// A node. Assigned by the master when a store joins; never 0.
-    NodeId(u64), "n{}"
+    NodeId(u64),
+    "n{}"
 );
 id!(
     /// Counts the starts of a store. Incremented and synced before any message is sent (P1).
-    BootNumber(u64), "boot {}"
+    BootNumber(u64),
+    "boot {}"
 );
 id!(
     /// A Raft group: 0 is the Master Raft Group, every other one is a region.
-    GroupId(u64), "g{}"
+    GroupId(u64),
+    "g{}"
 );
 id!(
     /// A replica of a group. Assigned by the master, and used as openraft's `NodeId` (P1).
-    ReplicaId(u64), "r{}"
+    ReplicaId(u64),
+    "r{}"
 );
 id!(
     /// A mount's session. Assigned by the master; 0 is the cluster itself.
-    SessionId(u64), "s{}"
+    SessionId(u64),
+    "s{}"
 );
 id!(
     /// Counts a session's renewals. Only requests with one of the last two numbers are accepted (P8).
-    Renewal(u64), "renewal {}"
+    Renewal(u64),
+    "renewal {}"
 );
 id!(
     /// A named tree with its own root.
-    VolumeId(u32), "v{}"
+    VolumeId(u32),
+    "v{}"
 );
 id!(
     /// The version of a region's range; raised by each split, never lowered.
-    Epoch(u64), "e{}"
+    Epoch(u64),
+    "e{}"
 );
 id!(
     /// A per-inode fencing token. Each takeover raises it to exclude the previous lease holder (P8).
-    Fence(u64), "f{}"
+    Fence(u64),
+    "f{}"
 );
 id!(
     /// The lineage of stored keys: two replicas never share a stored key (P5).
-    Lineage(u64), "l{}"
+    Lineage(u64),
+    "l{}"
 );
 
 impl GroupId {

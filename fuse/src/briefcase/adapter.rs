@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
-    IoctlFlags, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, IoctlFlags, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext,
+    TimeOrNow, WriteFlags,
 };
 use nix::unistd::{getegid, geteuid};
 use parking_lot::Mutex;
@@ -246,25 +246,15 @@ impl fuser::Filesystem for Adapter {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: fuser::SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         let change = SetAttr {
-            mode,
-            size,
-            mtime_ns: mtime.map(nanoseconds),
+            mode: changes.mode.map(|it| it.bits().into()),
+            size: changes.size,
+            mtime_ns: changes.mtime.map(nanoseconds),
         };
         reply_attr(
             reply,
@@ -286,14 +276,23 @@ impl fuser::Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        match mode & libc::S_IFMT {
-            libc::S_IFREG => self.make(parent, name, Kind::File, mode & !umask, &[], reply),
+        match kind {
+            FileType::RegularFile => self.make(
+                parent,
+                name,
+                Kind::File,
+                (mode - umask).bits().into(),
+                &[],
+                reply,
+            ),
             _ => reply.error(Errno::EPERM),
         }
     }
@@ -303,12 +302,20 @@ impl fuser::Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.make(parent, name, Kind::Directory, mode & !umask, &[], reply);
+        self.make(
+            parent,
+            name,
+            Kind::Directory,
+            (mode - umask).bits().into(),
+            &[],
+            reply,
+        );
     }
 
     fn symlink(
@@ -318,6 +325,7 @@ impl fuser::Filesystem for Adapter {
         name: &OsStr,
         target: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.make(

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::INodeNo;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{
     Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, Permit, Report, RequestId,
@@ -61,7 +61,7 @@ pub(crate) struct PageCache {
     /// The threads that are refreshing a file, or locking its inode.
     refreshers: Arc<Mutex<Vec<u32>>>,
     /// Held shared from the decision on a reply's size until that reply is sent.
-    sending_size: RwLock<()>,
+    sending_size: RecursiveRwLock<()>,
     write_back_zeroes: AtomicBool,
     pub(crate) barrier: Arc<Barrier>,
 }
@@ -107,7 +107,7 @@ impl PageCache {
             invalidator,
             mount: OnceLock::new(),
             refreshers: Arc::default(),
-            sending_size: RwLock::default(),
+            sending_size: RecursiveRwLock::default(),
             write_back_zeroes: AtomicBool::new(false),
             barrier: Arc::default(),
         })
@@ -289,7 +289,7 @@ impl PageCache {
         let sending = actions
             .iter()
             .any(has_size)
-            .then(|| self.sending_size.read_recursive());
+            .then(|| self.sending_size.read());
         drop(state);
         for action in actions.extract_if(.., |action| has_size(action)) {
             self.perform(ino, action);

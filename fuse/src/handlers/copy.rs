@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, ReplyWrite};
+use fuser::{Errno, ReplyCopyFileRange};
 use polyfs_client::port::Signal;
 use polyfs_page_cache::{Access, Event, Outcome};
 use polyfs_schema::place::Ino;
@@ -36,7 +36,7 @@ pub(crate) struct RangeCopy {
 }
 
 impl RangeCopy {
-    pub(crate) fn start(mut self, cx: &Context, reply: ReplyWrite) {
+    pub(crate) fn start(mut self, cx: &Context, reply: ReplyCopyFileRange) {
         // Otherwise the kernel's fallback would look zeroed by the write-back that has just ended, and fail with EINTR.
         cx.pages.handle(self.ino, Event::Synced);
         let size = || {
@@ -66,7 +66,13 @@ impl RangeCopy {
     }
 
     /// The client copies in steps. The result is short only after an error, a signal or the start of an upgrade.
-    fn resume(mut self, requests: Arc<Requests>, running: Running, copied: u32, reply: ReplyWrite) {
+    fn resume(
+        mut self,
+        requests: Arc<Requests>,
+        running: Running,
+        copied: u32,
+        reply: ReplyCopyFileRange,
+    ) {
         let done = u64::from(copied);
         self.caller.context.copy_from = Some(CopySource {
             offset: self.source.offset + done,
@@ -98,6 +104,8 @@ impl RangeCopy {
     }
 }
 
-fn finish(running: Running, copied: u32, reply: ReplyWrite) {
-    running.finish(Outcome::Done(copied.into()), move |_| reply.written(copied));
+fn finish(running: Running, copied: u32, reply: ReplyCopyFileRange) {
+    running.finish(Outcome::Done(copied.into()), move |_| {
+        reply.copied(copied.into())
+    });
 }

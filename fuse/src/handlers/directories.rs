@@ -163,14 +163,7 @@ fn add_plus(reply: &mut ReplyDirectoryPlus, numbers: Numbers, entry: &DirEntry) 
         Some(attr) if is_shown(entry) => numbers.attr(attr),
         _ => placeholders::attr(number, entry.kind),
     };
-    reply.add(
-        number,
-        entry.cookie.0,
-        name,
-        &UNCACHED,
-        &attr,
-        Generation(0),
-    )
+    reply.add(entry.cookie.0, name, &UNCACHED, &attr, Generation(0))
 }
 
 /// Whether the kernel learns of the inode itself by the entry.

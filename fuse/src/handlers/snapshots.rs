@@ -214,7 +214,7 @@ pub(crate) fn list_plus(
                 Some(attr) => this.numbers.attr(attr),
                 None => placeholders::attr(number, entry.kind),
             };
-            if reply.add(number, entry.cookie.0, name, &TIMEOUT, &attr, Generation(0)) {
+            if reply.add(entry.cookie.0, name, &TIMEOUT, &attr, Generation(0)) {
                 break;
             }
             // A placeholder counts too: the kernel sends a FORGET for it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
+use fuser::{Errno, FileHandle, INodeNo, LockOwner, LockType, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
 use polyfs_client::diagnosis::IoCause;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
@@ -27,7 +27,7 @@ use crate::trace::call::Operation;
 pub(crate) type OpenFile = (INodeNo, FileHandle);
 
 /// The fields of a `struct flock`: first byte, last byte, type and process.
-type Fields = (u64, u64, i32, u32);
+type Fields = (u64, u64, LockType, u32);
 
 /// The flock(2) state of an open file.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +92,7 @@ impl Locks {
         let layout = self.layout();
         let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
         self.conflicts.test(wanted, move |outcome| match outcome {
-            Ok(Reply::Lock(None)) => reply.locked(start, end, libc::F_UNLCK, 0),
+            Ok(Reply::Lock(None)) => reply.locked(start, end, LockType::Unlock, 0),
             Ok(Reply::Lock(Some(held))) => {
                 let held = layout.reported(held);
                 reply.locked(
@@ -174,7 +174,7 @@ impl Locks {
         caller: Caller,
         file: OpenFile,
         by: LockOwner,
-        (typ, pid): (i32, u32),
+        (typ, pid): (LockType, u32),
         wait: bool,
         reply: ReplyEmpty,
     ) {
@@ -400,16 +400,21 @@ const fn lock_wait(
     caller: Caller,
     file: OpenFile,
     by: LockOwner,
-    lock: Fields,
+    (start, end, typ, pid): Fields,
     is_flock: bool,
 ) -> LockWait {
+    let typ = match typ {
+        LockType::Read => libc::F_RDLCK,
+        LockType::Write => libc::F_WRLCK,
+        LockType::Unlock => libc::F_UNLCK,
+    };
     LockWait {
         request: caller.request.0,
         tid: caller.tid,
         ino: file.0.0,
         handle: file.1.0,
         owner: by.0,
-        lock,
+        lock: (start, end, typ, pid),
         is_flock,
     }
 }

@@ -47,7 +47,6 @@ impl MountFlags {
     pub(crate) fn to_options(&self, is_root: bool) -> Vec<MountOption> {
         let mut options = vec![
             MountOption::FSName(self.source().into()),
-            MountOption::Subtype(NAME.into()),
             MountOption::DefaultPermissions,
             if is_root && !self.nodev {
                 MountOption::Dev
@@ -62,9 +61,9 @@ impl MountFlags {
         ];
         options.extend(self.read_only.then_some(MountOption::RO));
         options.extend(self.noexec.then_some(MountOption::NoExec));
-        if self.source.is_some() {
-            // Now only the subtype identifies the mount as ours, and fuser passes `Subtype` only to fusermount.
-            options.push(MountOption::CUSTOM(format!("subtype={NAME}")));
+        // Root's plain mounts have the type `fuse`. With another source, only the subtype identifies a mount as ours.
+        if !is_root || self.source.is_some() {
+            options.push(MountOption::Subtype(NAME.into()));
         }
         options
     }

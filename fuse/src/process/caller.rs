@@ -36,8 +36,8 @@ impl Caller {
         }
     }
 
-    pub(crate) fn with_umask(mut self, umask: u32) -> Self {
-        self.context.umask = crate::protocol::convert::permissions(umask);
+    pub(crate) fn with_umask(mut self, umask: fuser::Mode) -> Self {
+        self.context.umask = umask.bits();
         self
     }
 

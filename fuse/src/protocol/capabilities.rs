@@ -13,9 +13,6 @@ const CONGESTION_THRESHOLD: u16 = 48;
 /// Threads that read requests from the kernel.
 pub(crate) const READER_THREADS: usize = 2;
 
-/// The kernel passes sync(2) and syncfs(2) on without a block device (protocol 7.47). It offers this only to root.
-pub(crate) const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 43);
-
 /// Whether `POLYFS_MOUNT_SYNC` has this value. `none` uses no loop device, and `page` the method for kernels before 6.18.
 ///
 /// A supervisor of 0.4.0 starts the mounts of this release during an upgrade, and would not find one of the type `fuseblk`. It
@@ -90,7 +87,10 @@ pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Featur
     let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
     // Needs Linux 6.12, and a mount that all users may use.
     let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
-    let _ = config.add_capabilities(HAS_SYNCFS);
+    // The kernel then passes sync(2) and syncfs(2) on without a block device. It offers this only to root.
+    let _ = config.add_capabilities(InitFlags::FUSE_HAS_SYNCFS);
+    // It changes the layout of SETXATTR, and nothing here needs it.
+    config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
     // What the kernel refuses it replaces by the nearest it accepts.
     if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
         let _ = config.set_max_write(nearest);

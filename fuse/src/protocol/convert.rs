@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use fuser::{FileAttr, FileHandle, FileType, INodeNo, LockOwner, Owner, TimeOrNow};
+use fuser::{FileAttr, FileHandle, FileType, INodeNo, LockOwner, LockType, Owner, TimeOrNow};
 use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, NewInode, SetTime};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Timestamp;
@@ -74,23 +74,17 @@ pub(crate) fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// The kind in a mode of mknod(2); none for what is no kind of inode.
-pub(crate) fn kind_of_mode(mode: u32) -> Option<FileKind> {
-    match mode & libc::S_IFMT {
-        libc::S_IFREG | 0 => Some(FileKind::Regular),
-        libc::S_IFDIR => Some(FileKind::Directory),
-        libc::S_IFLNK => Some(FileKind::Symlink),
-        libc::S_IFIFO => Some(FileKind::Fifo),
-        libc::S_IFSOCK => Some(FileKind::Socket),
-        libc::S_IFCHR => Some(FileKind::CharDevice),
-        libc::S_IFBLK => Some(FileKind::BlockDevice),
-        _ => None,
+/// The inverse of [`file_type`].
+pub(crate) const fn kind(file_type: FileType) -> FileKind {
+    match file_type {
+        FileType::RegularFile => FileKind::Regular,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::NamedPipe => FileKind::Fifo,
+        FileType::Socket => FileKind::Socket,
+        FileType::CharDevice => FileKind::CharDevice,
+        FileType::BlockDevice => FileKind::BlockDevice,
     }
-}
-
-/// The permission bits of a mode.
-pub(crate) fn permissions(mode: u32) -> u16 {
-    u16::try_from(mode & 0o7777).expect("twelve bits fit sixteen")
 }
 
 fn system_time(time: Timestamp) -> SystemTime {
@@ -160,7 +154,7 @@ pub(crate) fn owner(owner: LockOwner) -> vfs::LockOwner {
     vfs::LockOwner(owner.0)
 }
 
-pub(crate) fn new_inode(Owner { uid, gid }: Owner, kind: FileKind, mode: u16) -> NewInode {
+pub(crate) fn new_inode(Owner { uid, gid, .. }: Owner, kind: FileKind, mode: u16) -> NewInode {
     NewInode {
         kind,
         mode,
@@ -215,11 +209,11 @@ pub(crate) fn allocate_mode(mode: i32) -> Option<AllocateMode> {
 }
 
 /// A lock to take or look for; none for one that is to be given up (F_UNLCK).
-pub(crate) fn lock_range(start: u64, end: u64, typ: i32, pid: u32) -> Option<LockRange> {
+pub(crate) fn lock_range(start: u64, end: u64, typ: LockType, pid: u32) -> Option<LockRange> {
     let kind = match typ {
-        libc::F_RDLCK => LockKind::Shared,
-        libc::F_WRLCK => LockKind::Exclusive,
-        _ => return None,
+        LockType::Read => LockKind::Shared,
+        LockType::Write => LockKind::Exclusive,
+        LockType::Unlock => return None,
     };
     Some(LockRange {
         start,
@@ -230,10 +224,10 @@ pub(crate) fn lock_range(start: u64, end: u64, typ: i32, pid: u32) -> Option<Loc
 }
 
 /// What the kernel calls a kind of lock.
-pub(crate) fn lock_type(kind: LockKind) -> i32 {
+pub(crate) fn lock_type(kind: LockKind) -> LockType {
     match kind {
-        LockKind::Shared => libc::F_RDLCK,
-        LockKind::Exclusive => libc::F_WRLCK,
+        LockKind::Shared => LockType::Read,
+        LockKind::Exclusive => LockType::Write,
     }
 }
 

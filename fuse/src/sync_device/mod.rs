@@ -12,7 +12,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use self::dirty_page::DirtyPage;
 use crate::mount::{block, detached};
-use crate::protocol::capabilities::{HAS_SYNCFS, sync_method_is};
+use crate::protocol::capabilities::sync_method_is;
 
 /// `fuseblk` gets SYNCFS from this version of the protocol (Linux 6.18).
 const BLOCK_SYNCFS_MINOR: u32 = 45;
@@ -42,7 +42,7 @@ impl SyncDevice {
     fn try_open(on_sync: impl Fn(PipeWriter) + Send + 'static) -> io::Result<Option<Self>> {
         let (minor, capabilities) = kernel_offer()?;
         let needs_page = minor < BLOCK_SYNCFS_MINOR || sync_method_is("page");
-        if capabilities & HAS_SYNCFS.bits() != 0 && !needs_page {
+        if capabilities & fuser::InitFlags::FUSE_HAS_SYNCFS.bits() != 0 && !needs_page {
             return Ok(None);
         }
         std::mem::forget(block::hold_namespace()?);

@@ -18,7 +18,6 @@ use crate::calls::syncfs::{HOST_SYNC_LIMIT, log_give_up};
 use crate::mount::abort_on_exit::AbortOnExit;
 use crate::mount::mountpoint::{self, MountError};
 use crate::mount::table::is_block_device;
-use crate::protocol::capabilities::HAS_SYNCFS;
 use crate::saved::journal::Journal;
 use crate::saved::open_files::OpenFiles;
 use crate::saved::record::MountInfo;
@@ -170,7 +169,9 @@ impl Connection {
     /// If /dev/fuse cannot be opened.
     pub fn release_host(&self, waited: Duration) -> io::Result<()> {
         let protocol = self.info.protocol;
-        if !self.is_on_block_device() && protocol.capabilities & HAS_SYNCFS.bits() == 0 {
+        if !self.is_on_block_device()
+            && protocol.capabilities & fuser::InitFlags::FUSE_HAS_SYNCFS.bits() == 0
+        {
             return Ok(());
         }
         let is_overdue = waited >= HOST_SYNC_LIMIT;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_schema::planted;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::block_sums::BlockSums;
 use super::error::StoreError;
@@ -178,11 +178,11 @@ fn host(error: DiskError) -> io::Error {
 }
 
 impl<D: Dir> StorageBackend for Backend<D> {
-    fn len(&self) -> io::Result<u64> {
-        self.disk.len().map_err(host)
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.disk.len().map_err(host)?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if !self.disk.is_at_hand(offset, out.len() as u64) {
             self.misses.fetch_add(1, Ordering::Relaxed);
         }
@@ -197,16 +197,16 @@ impl<D: Dir> StorageBackend for Backend<D> {
             return Ok(());
         }
         drop(sums);
-        Err(self.damaged(offset))
+        Err(self.damaged(offset).into())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.writable()?;
         let old = self.disk.len().map_err(host)?;
         if len <= old {
             self.sums.lock().truncate(len);
             self.holes().set(&(len / BLOCK..old / BLOCK), false);
-            return self.disk.set_len(len).map_err(host);
+            return Ok(self.disk.set_len(len).map_err(host)?);
         }
         // Allocated if there is space, so that no later write into it can fail with ENOSPC. Unused pages must not
         // fill the disk, though.
@@ -216,7 +216,7 @@ impl<D: Dir> StorageBackend for Backend<D> {
         {
             match self.disk.allocate(old, growth) {
                 Err(DiskError::Full) => {}
-                allocated => return allocated.map_err(host),
+                allocated => return Ok(allocated.map_err(host)?),
             }
         }
         // redb doubles its file, by up to 4 GiB, when it needs one page. That may exceed both the free space and the
@@ -224,20 +224,20 @@ impl<D: Dir> StorageBackend for Backend<D> {
         // what the failed attempt allocated.
         self.disk.set_len(old).map_err(host)?;
         self.holes().set(&(old / BLOCK..len / BLOCK), true);
-        self.disk.set_len(len).map_err(host)
+        Ok(self.disk.set_len(len).map_err(host)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.writable()?;
         let skips = planted!("data_unsynced_at_checkpoint");
         let hooked = !skips && !planted!("redb_durable_behind_our_back");
         if hooked {
             self.data.sync_files().map_err(io::Error::other)?;
         }
-        self.disk.sync_data().map_err(host)
+        Ok(self.disk.sync_data().map_err(host)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.writable()?;
         self.holes().note_write(offset, data);
         self.sums.lock().forget(offset, data.len());

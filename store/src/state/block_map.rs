@@ -55,7 +55,7 @@ fn set(
     let failed = |error: redb::StorageError| poison.database(error);
     let below = |end: u64| -> Result<Vec<u8>, StoreError> {
         let end = end.to_be_bytes();
-        let mut rows = table.range::<&[u8]>(..&end[..]).map_err(failed)?;
+        let mut rows = table.range(..&end[..]).map_err(failed)?;
         let Some((key, value)) = rows.next_back().transpose().map_err(failed)? else {
             return Ok(Vec::new());
         };

@@ -8,7 +8,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use polyfs_schema::ids::{GroupId, Lineage};
-use redb::{AccessGuard, TableDefinition};
+use redb::{AccessGuard, ReadableTable as _, TableDefinition};
 
 use super::db::Inner;
 use super::error::StoreError;
@@ -77,15 +77,24 @@ macro_rules! plain_table {
 
 plain_table!(
     /// Region state.
-    State, state, State, STATE
+    State,
+    state,
+    State,
+    STATE
 );
 plain_table!(
     /// Groups.
-    Groups, groups, Group, GROUPS
+    Groups,
+    groups,
+    Group,
+    GROUPS
 );
 plain_table!(
     /// The node's records.
-    Node, node, Node, NODE
+    Node,
+    node,
+    Node,
+    NODE
 );
 
 /// Page maps, decoded.
@@ -150,7 +159,7 @@ impl Table {
         {
             return Ok((None, None));
         }
-        let mut later = self.rows.range::<&[u8]>((range.0, Bound::Unbounded))?;
+        let mut later = self.rows.range((range.0, Bound::Unbounded))?;
         let row = later.next().transpose()?;
         let next = row.as_ref().map(|(key, _)| key.value());
         if next.is_some_and(|next| holds(range, next)) {
@@ -196,7 +205,7 @@ impl<D: Dir> Layers<'_, D> {
         self.inner.guarded_calls(|| {
             let Some(stored) = rows.get(key).map_err(failed)? else {
                 // What is asked for next is often a neighbour: the next new inode.
-                let mut later = rows.range::<&[u8]>(key..).map_err(failed)?;
+                let mut later = rows.range(key..).map_err(failed)?;
                 let next = later.next().transpose().map_err(failed)?;
                 recent.note_gap(key, next.as_ref().map(|(next, _)| next.value()));
                 return Ok(None);

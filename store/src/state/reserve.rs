@@ -156,7 +156,7 @@ impl<D: Dir> Reserve<D> {
         };
         let added = self
             .overdrawn
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, add);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, add);
         added.map(drop).map_err(|_| DiskError::Full)
     }
 

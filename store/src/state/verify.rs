@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::Lineage;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::backend::DAMAGE_MARK;
 use super::block_sums::BlockSums;
@@ -94,7 +94,7 @@ impl<K: Disk> Overlay<K> {
 }
 
 impl<K: Disk> StorageBackend for Overlay<K> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self
             .changed
             .lock()
@@ -102,10 +102,10 @@ impl<K: Disk> StorageBackend for Overlay<K> {
             .len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let changed = self.changed.lock().expect("nothing panics under this lock");
         if offset.saturating_add(out.len() as u64) > changed.len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         let end = offset + out.len() as u64;
         let blocks = offset / BLOCK_BYTES as u64..end.div_ceil(BLOCK_BYTES as u64);
@@ -117,10 +117,11 @@ impl<K: Disk> StorageBackend for Overlay<K> {
         Self::blocks(offset, out.len(), |block, within, place| {
             out[place].copy_from_slice(&self.block(&changed, block)?[within]);
             Ok(())
-        })
+        })?;
+        Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut changed = self.changed.lock().expect("nothing panics under this lock");
         changed.len = len;
         changed
@@ -129,18 +130,19 @@ impl<K: Disk> StorageBackend for Overlay<K> {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut changed = self.changed.lock().expect("nothing panics under this lock");
         Self::blocks(offset, data.len(), |block, within, place| {
             let mut bytes = self.block(&changed, block)?;
             bytes[within].copy_from_slice(&data[place]);
             changed.blocks.insert(block, bytes);
             Ok(())
-        })
+        })?;
+        Ok(())
     }
 }
 

@@ -184,18 +184,18 @@ impl Connection {
     }
 
     /// Calls an extension whose arguments are strings. Returns whether the server has it.
-    pub(super) fn extension(&self, name: &str, arguments: &[&str]) -> io::Result<bool> {
+    pub(super) fn extension(&self, name: &str, arguments: &[impl AsRef<[u8]>]) -> io::Result<bool> {
         if !self.extensions.contains(name) {
             return Ok(false);
         }
         let mut data = Vec::new();
-        for argument in arguments {
+        for argument in arguments.iter().map(AsRef::as_ref) {
             data.extend(
                 u32::try_from(argument.len())
                     .map_err(io::Error::other)?
                     .to_be_bytes(),
             );
-            data.extend(argument.as_bytes());
+            data.extend(argument);
         }
         self.call(async {
             match self.session.extended(name, data).await? {

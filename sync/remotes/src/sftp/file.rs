@@ -7,7 +7,7 @@ use std::{
 };
 
 use polyfs_mirror::sparse;
-use russh_sftp::protocol::{Data, FileAttributes, OpenFlags};
+use russh_sftp::protocol::{Data, FileAttributes, OpenFlags, SftpHandle};
 
 use super::connection::{Connection, Pending, WINDOW};
 use super::filesystem::is_posix;
@@ -21,7 +21,7 @@ const REQUEST_BYTES: u32 = 32 * 1024;
 /// Servers reuse handles, so no request may be left to be sent after the close.
 pub(super) struct OpenFile {
     connection: Arc<Connection>,
-    pub handle: String,
+    pub handle: SftpHandle,
     closed: bool,
 }
 
