@@ -4,13 +4,11 @@ mod browse;
 mod create;
 mod key;
 mod maintain;
-pub(crate) mod reader;
 mod restore;
 mod restore_all;
 mod schedule;
 mod snapshots;
 mod verify;
-pub(crate) mod volume_options;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -36,8 +34,9 @@ use polyfs_schema::time::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::transfer::{failure, parse_path};
-use crate::{cluster, passphrase, volume};
+use crate::outcome::{failure, report};
+use crate::transfer::parse_path;
+use crate::{cluster, passphrase};
 
 /// The time between two lines of progress, when there is no terminal for a bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -87,10 +86,10 @@ pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
             common,
         } => {
             let forgotten = cluster::block_on(create::forget(volume, target, common));
-            return volume::report(common, forgotten);
+            return report(common, forgotten);
         }
     };
-    volume::report(&location.common, result)
+    report(&location.common, result)
 }
 
 /// A target and its passphrase. It must be dropped outside async code, after everything that it has opened.

@@ -16,8 +16,7 @@ use polyfs_supervisor::snapshots::SnapshotInfo;
 use serde_json::{Value, json};
 
 use crate::cluster::{self, block_on};
-use crate::transfer::failure;
-use crate::volume::report;
+use crate::outcome::{failure, report};
 
 /// A command's result, as JSON and as text.
 type Outcome = anyhow::Result<(Value, String)>;

@@ -14,7 +14,7 @@ use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::Credentials;
 use serde_json::json;
 
-use crate::{cluster, credentials, operator};
+use crate::{cluster, credentials, outcome};
 
 const PREFIX: &str = "polyfs-login-";
 /// How long the cluster gets to reject a wrong secret.
@@ -31,7 +31,7 @@ pub(crate) fn run(options: &Console) -> anyhow::Result<()> {
     let Some(secret) = Credentials::installed() else {
         cluster::block_on(async { Ok(reach.await.map(drop)?) })?;
         let text = format!("open {place}. The cluster has no secret, so it asks for no token");
-        return operator::print(
+        return outcome::print(
             &options.common,
             &json!({ "token": null, "expires": null, "url": url }),
             &text,

@@ -50,7 +50,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         }
         // The nodes of the disks cannot read a pipe again.
         (Command::Node(Node::Run(node)), Some(secret), _)
-            if node.directories().len() > 1 && !crate::disks::is_child() =>
+            if node.directories().len() > 1 && !crate::disk_assignment::is_child() =>
         {
             kept_secret::keep(secret);
             Credentials::from_secret_file(kept_secret::resolve(secret))?
@@ -84,7 +84,7 @@ fn install_default(invocation: &Invocation) -> anyhow::Result<()> {
             }
             return Ok(());
         }
-        Command::Node(Node::Run(node)) => crate::node::check_address(node)?,
+        Command::Node(Node::Run(node)) => crate::listen::check_address(node)?,
         _ => {}
     }
     match Server::of(&invocation.command) {

@@ -2,7 +2,6 @@
 //!
 //! This process serves the waypoint and restarts the children. It exits when all of them have failed.
 
-mod assignment;
 mod probe;
 
 use std::path::{Path, PathBuf};
@@ -19,24 +18,14 @@ use polyfs_supervisor::host_disks;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::service::Service;
 
+use crate::disk_assignment::{self, Assignment};
 use crate::docker::maintenance;
-use crate::{cluster, node, path_checks, waypoint};
-use assignment::Assignment;
+use crate::{cluster, listen, path_checks, waypoint};
 use probe::Content;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long after the first node the others may delay the `ready` line. A disk may hang.
 const READY_WAIT: Duration = Duration::from_secs(10);
-
-/// Whether another `polyfs node` started this process for one of its disks.
-pub(crate) fn is_child() -> bool {
-    Assignment::inherited().is_some()
-}
-
-/// The number of nodes that share this command's resources.
-pub(crate) fn count() -> u16 {
-    Assignment::inherited().map_or(1, |it| it.count)
-}
 
 /// Calls `run_one` if this process has one directory, and otherwise supervises the children.
 pub(crate) fn run(
@@ -46,7 +35,7 @@ pub(crate) fn run(
     if let Some(assignment) = Assignment::inherited() {
         assignment.enter(&mut options)?;
     } else if options.directories().len() > 1 {
-        node::check_address(&options)?;
+        listen::check_address(&options)?;
         return cluster::block_on(serve(options));
     }
     let database = options
@@ -97,7 +86,7 @@ async fn prepare(
     options: &mut NodeOptions,
     directories: &[PathBuf],
 ) -> Result<(Vec<Assignment>, bool)> {
-    let count = assignment::check_ports(options, directories.len())?;
+    let count = disk_assignment::check_ports(options, directories.len())?;
     crate::memory::per_node(count)?;
     let disks = probe::all(directories).await?;
     let is_usable = |index: &usize| disks[*index].content.is_usable();
@@ -125,7 +114,7 @@ async fn prepare(
     if usable.is_empty() && options.serve_waypoint.is_some() {
         crate::data_disk::check(&options.data)?;
     }
-    let advertised = node::advertised_address(options)?;
+    let advertised = listen::advertised_address(options)?;
     let advertised = advertised.as_ref().unwrap_or(&options.listen);
     let waypoints = waypoint::for_node(runtime, options, advertised).await?;
     let assign = |(index, data): (u16, &PathBuf)| Assignment {

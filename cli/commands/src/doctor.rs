@@ -28,7 +28,7 @@ use self::problem::Problem;
 use crate::advice::{Advisor, Remedy};
 use crate::data_dir::data_dir;
 use crate::tolerance::{self, ToleranceReport};
-use crate::{cluster, operator};
+use crate::{cluster, outcome};
 
 #[derive(Default)]
 struct Report {
@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
         report.findings.extend(host::disk(&data));
     }
     report.findings.sort_by_key(|it| it.check);
-    operator::print(&options.common, &report.to_json(), &report.to_text())?;
+    outcome::print(&options.common, &report.to_json(), &report.to_text())?;
     let limit = if options.strict {
         Severity::Warning
     } else {

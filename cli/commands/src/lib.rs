@@ -19,6 +19,7 @@ mod credentials;
 mod data_dir;
 mod data_disk;
 mod default_secret;
+mod disk_assignment;
 mod disk_key;
 mod disks;
 mod docker;
@@ -46,6 +47,7 @@ mod mount_helper;
 mod node;
 mod node_names;
 mod operator;
+mod outcome;
 mod overview;
 mod package;
 mod passphrase;
@@ -151,7 +153,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         tags::install(tags, &invocation.command)?;
     }
     credentials::install(&invocation)?;
-    disk_key::install(&invocation, disks::is_child())?;
+    disk_key::install(&invocation, disk_assignment::is_child())?;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, node::run)?,

@@ -3,7 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use polyfs_command_line::{Command, Node, NodeOptions, WaypointOptions};
+use polyfs_cli_support::output::usage;
+use polyfs_command_line::{Command, Node, NodeOptions, WaypointOptions, values};
 use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::SocketNet;
 use polyfs_schema::security::TlsMode;
@@ -52,7 +53,7 @@ fn shared_address(node: &NodeOptions) -> Option<String> {
 }
 
 /// `0.0.0.0` and `[::]` name every address of this machine and none that can be dialled.
-pub(crate) fn is_unspecified(address: &str) -> bool {
+fn is_unspecified(address: &str) -> bool {
     let parsed = address.parse::<SocketAddr>();
     parsed.is_ok_and(|address| address.ip().is_unspecified())
 }
@@ -83,6 +84,33 @@ pub(crate) fn warn_if_open(listen: &str) {
             "listening at {listen} with --no-secret: traffic is not authenticated or encrypted"
         );
     }
+}
+
+/// Refuses a node whose peers would have no address to connect to.
+pub(crate) fn check_address(options: &NodeOptions) -> anyhow::Result<()> {
+    if is_unspecified(&options.listen) && options.advertise.is_none() {
+        return Err(usage(format!(
+            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
+            options.listen
+        )));
+    }
+    Ok(())
+}
+
+/// `--advertise`, with the port of `--listen` if it has none.
+pub(crate) fn advertised_address(options: &NodeOptions) -> anyhow::Result<Option<String>> {
+    let Some(address) = &options.advertise else {
+        return Ok(None);
+    };
+    let port = options.listen.rsplit(':').next().unwrap_or_default();
+    let address = values::with_port(address, port.parse()?).map_err(usage)?;
+    Ok(Some(address))
+}
+
+/// `HOST:PORT` with another port.
+pub(crate) fn at_port(address: &str, port: u16) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    format!("{host}:{port}")
 }
 
 #[cfg(test)]

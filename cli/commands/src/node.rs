@@ -16,7 +16,7 @@ use polyfs_supervisor::{cgroup, install};
 use crate::docker::maintenance;
 use crate::hosts::NodeReport;
 use crate::http::Http;
-use crate::listen::{hidden_loopback, is_unspecified, warn_if_open};
+use crate::listen::{advertised_address, check_address, hidden_loopback, warn_if_open};
 use crate::{cluster, default_secret, mount, path_checks, waypoint};
 
 /// Runs until a signal arrives or the node fails.
@@ -48,7 +48,7 @@ fn is_in_host_pod() -> bool {
 }
 
 async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
-    let memory_bytes = crate::memory::per_node(crate::disks::count())?;
+    let memory_bytes = crate::memory::per_node(crate::disk_assignment::count())?;
     maintenance::until_started().await;
     warn_if_open(&options.listen);
     let runtime = TokioRuntime::new();
@@ -122,26 +122,6 @@ pub(crate) const fn headroom(flag: Option<values::Headroom>) -> Headroom {
         Some(values::Headroom::Percent(percent)) => Headroom::Percent(percent),
         Some(values::Headroom::Bytes(bytes)) => Headroom::Bytes(bytes),
     }
-}
-
-pub(crate) fn check_address(options: &NodeOptions) -> anyhow::Result<()> {
-    if is_unspecified(&options.listen) && options.advertise.is_none() {
-        return Err(usage(format!(
-            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
-            options.listen
-        )));
-    }
-    Ok(())
-}
-
-/// `--advertise`, with the port of `--listen` if it has none.
-pub(crate) fn advertised_address(options: &NodeOptions) -> anyhow::Result<Option<String>> {
-    let Some(address) = &options.advertise else {
-        return Ok(None);
-    };
-    let port = options.listen.rsplit(':').next().unwrap_or_default();
-    let address = values::with_port(address, port.parse()?).map_err(usage)?;
-    Ok(Some(address))
 }
 
 /// A new node without a waypoint is a usage error.

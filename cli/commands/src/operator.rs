@@ -20,6 +20,7 @@ use polyfs_schema::typed_reasons::CommandOutcome;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::outcome::print;
 use crate::prompt::{Confirmation, confirm};
 use crate::{cluster, drain, node_names, setting_change, stop_check};
 
@@ -162,13 +163,6 @@ fn ask_at_level(
             "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
         )
     })
-}
-
-pub(crate) fn print(options: &CommonOptions, json: &Value, text: &str) -> anyhow::Result<()> {
-    match options.json {
-        true => output::print(&format!("{json:#}")),
-        false => output::print(text),
-    }
 }
 
 fn order(options: &CommonOptions, order: Order, done: &str) -> anyhow::Result<()> {

@@ -15,8 +15,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
-use crate::status::report::health_name;
-use crate::transfer::failure;
+use crate::outcome::{failure, health_name};
 
 /// Refuses one replica for `default`, whose loss would leave the cluster degraded.
 pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {

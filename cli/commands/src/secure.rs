@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cluster::{self, ClusterAccess};
-use crate::operator;
+use crate::outcome;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Includes a sync of the node's disk.
@@ -275,7 +275,7 @@ async fn secure(options: &Secure) -> anyhow::Result<()> {
         unconfirmed.join(", ")
     );
     let done = "the cluster now refuses plaintext; remove --allow-plaintext from any command line that has it";
-    operator::print(&options.common, &json!({ "done": true }), done)
+    outcome::print(&options.common, &json!({ "done": true }), done)
 }
 
 /// The peers that enforcing TLS would disconnect or miss.

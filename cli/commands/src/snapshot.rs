@@ -15,8 +15,9 @@ use polyfs_schema::volume::{Phase, VolumeError};
 use serde_json::{Value, json};
 
 use crate::cluster;
+use crate::outcome::report;
 use crate::space::incomplete_note;
-use crate::volume::{progress_bar, report};
+use crate::volume::progress_bar;
 
 /// A command's result, as JSON and as text.
 type Outcome = anyhow::Result<(Value, String)>;

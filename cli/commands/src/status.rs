@@ -26,8 +26,8 @@ use polyfs_schema::placement::ENCRYPTED;
 use serde_json::{Value, json};
 
 use self::report::{
-    LevelSummary, MasterGroup, MoveRow, NodeRow, StatusReport, cause_name, health_name, members,
-    state_name, waits_for_mounts,
+    LevelSummary, MasterGroup, MoveRow, NodeRow, StatusReport, cause_name, members, state_name,
+    waits_for_mounts,
 };
 use crate::advice::{Advisor, Remedy};
 use crate::backup_status::Backups;
@@ -35,6 +35,7 @@ use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::mount_health::Mounts;
+use crate::outcome::health_name;
 use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;

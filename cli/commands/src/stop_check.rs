@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::cluster::{self, ClusterAccess};
 use crate::hosts::Hosts;
 use crate::node_names::{self, Scope};
-use crate::{operator, tolerance};
+use crate::{outcome, tolerance};
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -32,7 +32,7 @@ pub(crate) async fn ok_to_stop(options: &OkToStop) -> anyhow::Result<()> {
         let (tolerance, causes) = assess(&access, flags).await;
         let Err(obstacle) = held.and_then(|()| tolerance.check(&ids)) else {
             let json = json!({ "ok_to_stop": true, "code": null, "why": [] });
-            return operator::print(&options.common, &json, &format!("{nodes} may stop now"));
+            return outcome::print(&options.common, &json, &format!("{nodes} may stop now"));
         };
         let mut why = vec![obstacle.to_string()];
         why.extend(

@@ -12,9 +12,8 @@ use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest};
 use serde_json::{Value, json};
 
-use crate::cluster;
-use crate::operator::print;
-use crate::{credentials, secure};
+use crate::outcome::print;
+use crate::{cluster, credentials, secure};
 
 pub(crate) fn run(command: &TokenCommand) -> anyhow::Result<()> {
     match command {

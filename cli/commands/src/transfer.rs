@@ -1,12 +1,10 @@
 //! The parts that `polyfs volume import`, `export` and `copy` share, partly with backups: the session, the copying thread, and their errors.
 
-pub(crate) mod export;
-pub(crate) mod import;
 pub(crate) mod outage;
 pub(crate) mod problems;
-pub(crate) mod volume_copy;
+pub(crate) mod reader;
+pub(crate) mod volume_options;
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -25,37 +23,12 @@ use polyfs_schema::place::Ino;
 use polyfs_transfer::{EntryPath, Sink, Source, Totals};
 use tokio::sync::oneshot;
 
+use crate::outcome::failure;
+
 /// Covers an election.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this, a session that cannot be closed is left to expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// An error with its `code` for `--json`.
-#[derive(Debug)]
-pub(crate) struct Failure {
-    pub(crate) code: &'static str,
-    pub(crate) message: String,
-    /// Further keys for `--json`.
-    pub(crate) details: Vec<(&'static str, serde_json::Value)>,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Failure {}
-
-pub(crate) fn failure(code: &'static str, message: impl Into<String>) -> anyhow::Error {
-    let message = message.into();
-    Failure {
-        code,
-        message,
-        details: Vec::new(),
-    }
-    .into()
-}
 
 /// A path in a volume, as `--path` gives it.
 pub(crate) fn parse_path(text: &std::ffi::OsStr) -> anyhow::Result<EntryPath> {
@@ -108,7 +81,7 @@ impl Session {
 
 /// Runs blocking work while this thread serves the client. At a signal the work is abandoned, since it may be waiting
 /// for a pipe.
-async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     signals: &mut ShutdownSignals,
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
@@ -122,11 +95,15 @@ async fn on_thread<T: Send + 'static>(
     }
 }
 
-fn progress_bar(message: &'static str, hidden: bool) -> ProgressBar {
+pub(crate) fn progress_bar(message: &'static str, hidden: bool) -> ProgressBar {
     progress::start(message, "{prefix} {bytes} {bytes_per_sec}", hidden)
 }
 
-fn copy(source: &mut dyn Source, sink: &mut dyn Sink, bar: &ProgressBar) -> anyhow::Result<Totals> {
+pub(crate) fn copy(
+    source: &mut dyn Source,
+    sink: &mut dyn Sink,
+    bar: &ProgressBar,
+) -> anyhow::Result<Totals> {
     let show = |totals: Totals| {
         if !bar.is_hidden() {
             bar.set_prefix(format!("{} entries,", totals.entries));
@@ -136,7 +113,7 @@ fn copy(source: &mut dyn Source, sink: &mut dyn Sink, bar: &ProgressBar) -> anyh
     polyfs_transfer::copy(source, sink, &show).map_err(|error| copy_failure(&error))
 }
 
-fn copy_failure(error: &polyfs_transfer::Error) -> anyhow::Error {
+pub(crate) fn copy_failure(error: &polyfs_transfer::Error) -> anyhow::Error {
     let (code, advice) = match error.of_volume() {
         Some(FsError::Io) => ("unavailable", "; run `polyfs status` for the cause"),
         Some(FsError::QuotaExceeded) => ("refused", "; raise --size or --files"),
@@ -146,6 +123,6 @@ fn copy_failure(error: &polyfs_transfer::Error) -> anyhow::Error {
     failure(code, format!("{error}{advice}"))
 }
 
-fn describe(totals: Totals) -> String {
+pub(crate) fn describe(totals: Totals) -> String {
     format!("{} entries with {}", totals.entries, bytes(totals.bytes))
 }

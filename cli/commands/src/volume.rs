@@ -1,8 +1,10 @@
 //! `polyfs volume`: runs the commands and prints their results.
 
 pub(crate) mod arguments;
-pub(crate) mod creation;
-mod error_code;
+mod copy;
+mod creation;
+mod export;
+mod import;
 pub(crate) mod recreated;
 mod rename;
 pub(crate) mod services;
@@ -37,14 +39,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::creation::{clone, create};
-pub(crate) use self::error_code::code;
 pub(crate) use self::status::status_text;
-use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
+use crate::outcome::report;
 use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::snapshot_limit::{self, LimitWarning};
 use crate::space::{SpaceSummary, incomplete_note};
-use crate::transfer::{Failure, export, import, volume_copy};
 
 /// The options and figures of all volumes that are not in their records.
 pub(crate) struct Settings {
@@ -212,7 +212,7 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
             return report(&options.create.target.common, import::run(options));
         }
         VolumeCommand::Export(options) => return export::run(options),
-        VolumeCommand::Copy(options) => return volume_copy::run(options),
+        VolumeCommand::Copy(options) => return copy::run(options),
         VolumeCommand::List { common, .. } | VolumeCommand::Clone(CloneVolume { common, .. }) => {
             common
         }
@@ -224,32 +224,6 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
         | VolumeCommand::Restore { target, .. } => &target.common,
     };
     report(common, cluster::block_on(execute(command, common)))
-}
-
-/// Prints a command's result, which is given as JSON and as text.
-pub(crate) fn report(
-    common: &CommonOptions,
-    result: anyhow::Result<(Value, String)>,
-) -> anyhow::Result<()> {
-    match result {
-        Ok((json, _)) if common.json => output::print(&format!("{json:#}")),
-        Ok((_, text)) => output::print(&text),
-        Err(error) => {
-            if common.json {
-                // Docker's errors and Kubernetes' events show this text.
-                let why = Advisor::local()
-                    .explain(&error)
-                    .unwrap_or_else(|| error.to_string());
-                let mut json = json!({ "done": false, "code": code(&error), "why": why });
-                let failure = error.downcast_ref::<Failure>();
-                for (key, value) in failure.iter().flat_map(|it| &it.details) {
-                    json[*key] = value.clone();
-                }
-                output::print(&format!("{json:#}"))?;
-            }
-            Err(error)
-        }
-    }
 }
 
 /// Returns the result as JSON and as text.
@@ -307,7 +281,7 @@ async fn execute(
         VolumeCommand::Remove { target, now } => {
             services::check(access, &target.name).await?;
             let removed = volume::remove(access, &target.name, *now).await?;
-            volume_copy::release_snapshots(access, &removed).await;
+            copy::release_snapshots(access, &removed).await;
             removed
         }
         VolumeCommand::Rename(options) => rename::rename(access, options).await?,
@@ -394,7 +368,7 @@ fn origin(
 }
 
 /// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
-pub(crate) async fn check_erasure(
+async fn check_erasure(
     access: &ClusterAccess,
     name: &str,
     modes: &Modes,
@@ -440,7 +414,7 @@ async fn set_policy(
     }
 }
 
-pub(crate) async fn set_erasure(
+async fn set_erasure(
     access: &ClusterAccess,
     volume: VolumeInfo,
     modes: &Modes,

@@ -18,7 +18,7 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::waypoint::{Answer, Request};
 
 use crate::data_dir::data_dir;
-use crate::listen::{hidden_loopback, is_loopback, warn_if_open};
+use crate::listen::{at_port, hidden_loopback, is_loopback, warn_if_open};
 use crate::{cluster, default_secret};
 
 /// The state of `--serve-waypoint`, in a data directory.
@@ -133,12 +133,6 @@ pub(crate) async fn for_node(
         );
     }
     Ok(options.waypoint.clone())
-}
-
-/// `HOST:PORT` with another port.
-pub(crate) fn at_port(address: &str, port: u16) -> String {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    format!("{host}:{port}")
 }
 
 /// Whether `own` differs from all of `listed`. A host name may stand for any address.

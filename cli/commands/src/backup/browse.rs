@@ -13,9 +13,8 @@ use polyfs_transfer::{Entry, Kind};
 use serde_json::{Value, json};
 
 use super::{Site, maintain, parse_path};
-use crate::transfer::export::warn_of_socket;
-use crate::transfer::problems::{self, path_text};
-use crate::volume::report;
+use crate::outcome::report;
+use crate::transfer::problems::{self, path_text, warn_of_socket};
 
 /// Prints the readable entries even if it fails for others.
 pub(super) fn ls(options: &Ls) -> anyhow::Result<()> {

@@ -24,12 +24,13 @@ use polyfs_schema::volume::backup::{
 };
 use serde_json::json;
 
-use super::reader::ClusterReader;
 use super::snapshots::Snapshots;
-use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json, volume_options};
+use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json};
 use crate::cluster::{self, ClusterAccess};
+use crate::outcome::failure;
 use crate::passphrase;
-use crate::transfer::{Session, failure, outage};
+use crate::transfer::reader::ClusterReader;
+use crate::transfer::{Session, outage, volume_options};
 
 /// A concurrent backup holds its snapshot within this many seconds of taking it.
 const UNHELD_SECONDS_MAX: i64 = 60;

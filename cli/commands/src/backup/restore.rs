@@ -23,10 +23,11 @@ use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_transfer::{EntryPath, Problems, Resumable, Totals, directory};
 use serde_json::json;
 
-use super::{Meter, Outcome, Site, on_thread, parse_path, to_json, volume_options};
+use super::{Meter, Outcome, Site, on_thread, parse_path, to_json};
 use crate::cluster::{self, ClusterAccess};
+use crate::outcome::failure;
 use crate::policy::{is_never_met, to_flags};
-use crate::transfer::{Session, failure, local_failure, problems};
+use crate::transfer::{Session, local_failure, problems, volume_options};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);

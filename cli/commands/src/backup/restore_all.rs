@@ -23,8 +23,8 @@ use super::create::{host_name, label};
 use super::restore::{self, ACTION, Filled, Job};
 use super::{Interrupted, Outcome, Site, on_thread, to_json};
 use crate::cluster::{self, ClusterAccess};
-use crate::transfer::{Failure, failure, problems};
-use crate::volume::code;
+use crate::outcome::{Failure, code, failure};
+use crate::transfer::problems;
 
 /// Every cluster has this volume, so it is filled in place.
 const DEFAULT: &str = "default";

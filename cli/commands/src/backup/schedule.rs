@@ -20,9 +20,8 @@ use serde_json::json;
 
 use super::create::{Runner, clip, parse_excludes, tracked};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
-use crate::transfer::failure;
+use crate::outcome::{code, failure};
 use crate::transfer::outage::Outages;
-use crate::volume::code;
 use crate::{cluster, rejection};
 
 /// The time between two looks for new volumes.

@@ -9,8 +9,8 @@ use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
 
 use super::{Meter, Site, now};
+use crate::outcome::report;
 use crate::transfer::problems::path_text;
-use crate::volume::report;
 
 pub(super) fn run(options: &Verify) -> anyhow::Result<()> {
     let (location, mut complaint) = (&options.location, None);

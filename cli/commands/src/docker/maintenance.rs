@@ -40,7 +40,7 @@ pub(crate) async fn until_started() {
             host.tool()
         );
         while host.is_stopped() {
-            if !crate::disks::is_child() {
+            if !crate::disk_assignment::is_child() {
                 stand_in(&host).await;
             }
             sleep(POLL_INTERVAL).await;

@@ -234,7 +234,7 @@ async fn search(
 
 /// A host takes part for all its disks, at the first one's port.
 fn survivor_of(node_address: &str) -> String {
-    crate::waypoint::at_port(node_address, polyfs_supervisor::settings::NODE_PORT)
+    crate::listen::at_port(node_address, polyfs_supervisor::settings::NODE_PORT)
 }
 
 fn commit(maintenance: &Maintenance, survivors: &mut Survivors) -> anyhow::Result<()> {

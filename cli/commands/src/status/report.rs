@@ -15,6 +15,7 @@ use crate::erasure::ErasureSummary;
 use crate::hosts::HostProblemRow;
 use crate::mirror_status::MirrorRow;
 use crate::mount_health::{LossRow, ProblemRow};
+use crate::outcome::health_name;
 use crate::secure::SecuritySummary;
 use crate::snapshot_limit::LimitWarning;
 use crate::space::SpaceSummary;
@@ -190,14 +191,6 @@ pub(super) fn members(left: &Headless) -> impl Iterator<Item = (Option<NodeId>, 
 
 fn serialize_health<S: Serializer>(health: &Verdict, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(health_name(*health))
-}
-
-pub(crate) const fn health_name(verdict: Verdict) -> &'static str {
-    match verdict {
-        Verdict::Ok => "ok",
-        Verdict::Degraded => "degraded",
-        Verdict::Unavailable => "unavailable",
-    }
 }
 
 pub(super) const fn state_name(state: NodeState) -> &'static str {

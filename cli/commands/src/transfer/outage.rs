@@ -9,8 +9,8 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use tokio::time::{Instant, sleep};
 
-use super::failure;
 use crate::cluster::ClusterAccess;
+use crate::outcome::failure;
 
 /// By then the master has noticed an outage that began before the work.
 const START: Duration = Duration::from_secs(15);

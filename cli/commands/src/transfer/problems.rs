@@ -1,10 +1,11 @@
 //! Reports what a restore or an export could not copy.
 
 use polyfs_cli_support::output;
+use polyfs_schema::escape::escaped;
 use polyfs_transfer::{EntryPath, Loss, Problem, Problems};
 use serde_json::{Value, json};
 
-use super::Failure;
+use crate::outcome::Failure;
 
 /// A collector that prints each problem at once.
 pub(crate) fn collector() -> Problems {
@@ -12,6 +13,14 @@ pub(crate) fn collector() -> Problems {
         Loss::Unsettable => output::notice(&format!("warning: {problem}")),
         _ => output::notice(&format!("error: {problem}")),
     })
+}
+
+pub(crate) fn warn_of_socket(path: &EntryPath) {
+    let path = path.to_string();
+    output::notice(&format!(
+        "warning: skipped the socket {}, which tar cannot store",
+        escaped(&path)
+    ));
 }
 
 /// A path from the volume's root, for JSON.

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::advice::polyfs_command;
 use crate::cluster::ClusterAccess;
-use crate::transfer::failure;
+use crate::outcome::failure;
 
 /// The host name in the reports that a swarm's managers share. No host can have it.
 pub(crate) const SWARM_NAME: &str = "(swarm)";

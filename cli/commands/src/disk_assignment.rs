@@ -13,31 +13,40 @@ use polyfs_mount::kept_secret;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use crate::node::advertised_address;
-use crate::waypoint::at_port;
+use crate::listen::{advertised_address, at_port};
 
 const VARIABLE: &str = "POLYFS_NODE_ASSIGNMENT";
 
+/// Whether another `polyfs node` started this process for one of its disks.
+pub(crate) fn is_child() -> bool {
+    Assignment::inherited().is_some()
+}
+
+/// The number of nodes that share this command's resources.
+pub(crate) fn count() -> u16 {
+    Assignment::inherited().map_or(1, |it| it.count)
+}
+
 #[derive(Serialize, Deserialize)]
-pub(super) struct Assignment {
-    pub(super) data: OsString,
+pub(crate) struct Assignment {
+    pub(crate) data: OsString,
     /// The directory's position, which is added to each port.
-    pub(super) index: u16,
-    pub(super) count: u16,
-    pub(super) parent: u32,
-    pub(super) waypoints: Vec<String>,
-    pub(super) join_only: bool,
+    pub(crate) index: u16,
+    pub(crate) count: u16,
+    pub(crate) parent: u32,
+    pub(crate) waypoints: Vec<String>,
+    pub(crate) join_only: bool,
     /// Whether this node serves `--mount`.
-    pub(super) mounts: bool,
+    pub(crate) mounts: bool,
 }
 
 impl Assignment {
-    pub(super) fn inherited() -> Option<Self> {
+    pub(crate) fn inherited() -> Option<Self> {
         serde_json::from_str(&std::env::var(VARIABLE).ok()?).ok()
     }
 
     /// Runs this very binary, even if a package has replaced its file.
-    pub(super) fn command(&self) -> Result<Command> {
+    pub(crate) fn command(&self) -> Result<Command> {
         let (mut command, mut words) = (Command::new("/proc/self/exe"), std::env::args_os());
         command.arg0(words.next().unwrap_or_default()).args(words);
         command.env(VARIABLE, serde_json::to_string(self)?);
@@ -48,7 +57,7 @@ impl Assignment {
     }
 
     /// In the child: ties the process to its parent, and adjusts its options.
-    pub(super) fn enter(self, options: &mut NodeOptions) -> Result<()> {
+    pub(crate) fn enter(self, options: &mut NodeOptions) -> Result<()> {
         prctl::set_name(c"polyfs")?;
         prctl::set_pdeathsig(Signal::SIGKILL)?;
         ensure!(
@@ -82,7 +91,7 @@ fn fixed_port(address: &str) -> Option<u16> {
 }
 
 /// Checks that `count` nodes have ports of their own, and returns that number.
-pub(super) fn check_ports(options: &NodeOptions, count: usize) -> Result<u16> {
+pub(crate) fn check_ports(options: &NodeOptions, count: usize) -> Result<u16> {
     let range = |flag: &'static str, address: Option<&String>, count: usize| {
         let first = usize::from(fixed_port(address?)?);
         Some((flag, first..first + count))

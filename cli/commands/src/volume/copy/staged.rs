@@ -11,7 +11,7 @@ use polyfs_schema::volume::{Phase, Setting, VolumeError, VolumeInfo, VolumeOptio
 
 use super::passes::Plan;
 use crate::cluster::ClusterAccess;
-use crate::transfer::failure;
+use crate::outcome::failure;
 
 /// The nonce in a staged name has the ID of the source above this many bits.
 const DIGEST_BITS: u32 = 40;

@@ -17,11 +17,12 @@ use polyfs_schema::volume::{VolumeError, VolumeInfo, check_name};
 use polyfs_transfer::{Entry, EntryPath, Kind, Sink, Source, Totals, directory, tar};
 use serde_json::{Value, json};
 
-use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
+use super::creation::owned_by_caller;
+use super::{Settings, check_erasure, set_erasure, to_row};
 use crate::cluster::{self, ClusterAccess};
+use crate::outcome::failure;
 use crate::snapshot_limit;
-use crate::volume::creation::owned_by_caller;
-use crate::volume::{Settings, check_erasure, set_erasure, to_row};
+use crate::transfer::{Session, copy, describe, local_failure, on_thread, progress_bar};
 
 /// An open source, and what is known of its size.
 struct Input {

@@ -24,10 +24,10 @@ use tokio::time::sleep;
 
 use self::passes::{Passes, Plan};
 pub(crate) use self::staged::release_snapshots;
-use super::{describe, failure, outage};
-use crate::backup::volume_options;
+use super::{Settings, to_row};
 use crate::cluster::{self, ClusterAccess};
-use crate::volume::{Settings, report, to_row};
+use crate::outcome::{failure, report};
+use crate::transfer::{describe, outage, volume_options};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A live copy asks for the unmount once a pass is this short, or is not much shorter than the one before.

@@ -14,15 +14,14 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::{container, signals};
 use polyfs_command_line::transfer_options::Export;
 use polyfs_connect::client;
-use polyfs_schema::escape::escaped;
-use polyfs_transfer::{EntryPath, Problems, Sink, Source, Tolerant, Totals, directory, tar};
+use polyfs_transfer::{Problems, Sink, Source, Tolerant, Totals, directory, tar};
 use serde_json::{Value, json};
 use tempfile::TempPath;
 
-use super::{
+use crate::cluster;
+use crate::transfer::{
     Session, copy, describe, local_failure, on_thread, outage, parse_path, problems, progress_bar,
 };
-use crate::cluster;
 
 /// File name extensions that promise a compressed or encrypted archive.
 const ENCODED: [&str; 11] = [
@@ -94,7 +93,7 @@ impl Output {
         };
         let output = Self {
             path: path.to_owned(),
-            sink: tar::writer(Box::new(file.try_clone()?), warn_of_socket),
+            sink: tar::writer(Box::new(file.try_clone()?), problems::warn_of_socket),
             file: file.metadata()?.is_file().then_some(file),
         };
         Ok((output, temporary))
@@ -130,20 +129,12 @@ fn persist(temporary: TempPath, path: &Path) -> io::Result<()> {
     File::open(parent(path)?)?.sync_all()
 }
 
-pub(crate) fn warn_of_socket(path: &EntryPath) {
-    let path = path.to_string();
-    output::notice(&format!(
-        "warning: skipped the socket {}, which tar cannot store",
-        escaped(&path)
-    ));
-}
-
 /// Runs the command and prints its result.
 pub(crate) fn run(options: &Export) -> anyhow::Result<()> {
     let (common, format) = (&options.common, Format::of(&options.destination));
     if !matches!(format, Ok(Format::Stdout)) {
         let result = format.and_then(|format| cluster::block_on(execute(options, format)));
-        return crate::volume::report(common, result);
+        return crate::outcome::report(common, result);
     }
     if common.json {
         return Err(usage(

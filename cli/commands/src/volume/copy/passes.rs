@@ -24,9 +24,10 @@ use polyfs_transfer::volume::{Progress, Updater};
 use polyfs_transfer::{Error, Totals};
 
 use super::{Spoiled, staged, step};
-use crate::backup::reader::ClusterReader;
 use crate::cluster::ClusterAccess;
-use crate::transfer::{Session, copy_failure, failure, outage, progress_bar};
+use crate::outcome::failure;
+use crate::transfer::reader::ClusterReader;
+use crate::transfer::{Session, copy_failure, outage, progress_bar};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two lines of progress, where there is no bar.
