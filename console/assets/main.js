@@ -62,7 +62,7 @@ function logInFromLink() {
   logIn(link);
 }
 
-/** Returns the reason if it fails. @param {keyof POLL_MS} name */
+/** Returns the reason if it fails. @param {keyof typeof POLL_MS} name */
 async function refresh(name) {
   const token = localStorage.getItem(TOKEN_KEY);
   const response = await fetch(`api/${name}`, {
@@ -76,7 +76,7 @@ async function refresh(name) {
   return "";
 }
 
-/** @param {keyof POLL_MS} name */
+/** @param {keyof typeof POLL_MS} name */
 async function poll(name) {
   while (byId("login").hidden) {
     if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));

@@ -262,12 +262,13 @@ fn python_tools() -> Result<()> {
 
 /// Installs the console's linters and browser driver, unless they are as new as their lock file. Returns their project.
 pub fn npm_packages(workspace: &Workspace) -> Result<PathBuf> {
-    if find("npm").is_none() {
-        debian(&["npm"])?;
-    }
+    ensure!(
+        find("npm").is_some(),
+        "npm is missing; install Node.js 26 or newer"
+    );
     let project = workspace.root.join("console");
     let script = r#"cd "$1"
-        if [ package-lock.json -nt node_modules/.package-lock.json ]; then npm ci --include=dev --prefer-offline; fi"#;
+        if [ package-lock.json -nt node_modules/.package-lock.json ]; then npm ci --engine-strict --include=dev --prefer-offline; fi"#;
     process::check("npm ci", &mut process::bash(script, &[&project]), APT_LIMIT)?;
     Ok(project)
 }
