@@ -168,7 +168,11 @@ impl Seen {
         if *metadata.level() == Level::ERROR {
             let mut words = Words::default();
             event.record(&mut words);
-            let line = format!("{}: {}", metadata.target(), words.0);
+            let mut line = format!("{}: {}", metadata.target(), words.message);
+            // Only its cause tells whether openraft's error is expected.
+            if metadata.target().starts_with("openraft") {
+                line += &words.error;
+            }
             self.alarms.lock().0.insert((kind, line));
         }
     }
@@ -249,12 +253,17 @@ impl Subscriber for Ear {
 
 /// Finds a line's words among its fields.
 #[derive(Default)]
-struct Words(String);
+struct Words {
+    message: String,
+    error: String,
+}
 
 impl Visit for Words {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
-            self.0 = format!("{value:?}");
+            self.message = format!("{value:?}");
+        } else if field.name() == "error" {
+            self.error = format!(": {value:?}");
         }
     }
 }

@@ -16,8 +16,6 @@ pub(super) mod replicas;
 pub(super) mod status;
 pub(super) mod vacating;
 
-use std::sync::LazyLock;
-
 use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 
 use super::{Fault, Run};
@@ -45,12 +43,10 @@ impl Run {
 
 /// The texts of the errors that may be logged after these faults.
 pub(super) fn expected_alarms(struck: &[Fault]) -> Vec<&'static str> {
-    static DESTROYED: LazyLock<String> =
-        LazyLock::new(|| format!("{REPLICA_DESTROYED} while execute state machine command"));
     let alarms = struck.iter().flat_map(|fault| fault.alarms());
     let mut expected: Vec<_> = alarms.copied().collect();
     // That is how openraft's worker is stopped, when a replica is moved away.
-    expected.push(DESTROYED.as_str());
+    expected.push(REPLICA_DESTROYED);
     if !struck.is_empty() {
         // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
         expected.push("step error: has to forward request");
