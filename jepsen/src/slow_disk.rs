@@ -59,6 +59,7 @@ impl SlowDisks {
     }
 
     /// Sets the latencies of a node that has started, also for its operations in progress.
+    #[expect(clippy::host_endian_bytes, reason = "the node runs on this host")]
     pub(crate) fn set(&self, node: usize, latencies: Latencies) -> Result<()> {
         let file = File::options()
             .read(true)

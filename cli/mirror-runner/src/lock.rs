@@ -189,7 +189,7 @@ impl<'c> MirrorLock<'c> {
     /// Publishes that the target has all changes from before `at`.
     pub(crate) fn report_synced(&self, at: Instant) {
         let mut holder = self.holder.lock();
-        holder.synced = Some(at).filter(|_| holder.report.mode != MirrorMode::Restore);
+        holder.synced = (holder.report.mode != MirrorMode::Restore).then_some(at);
     }
 }
 

@@ -58,9 +58,10 @@ async fn of_containers(
     let (mut current, mut result) = (BTreeMap::new(), Ok(()));
     for container in docker.running_containers().await? {
         let volumes = container.volumes();
-        let Some(id) = Some(container.id).filter(|_| !volumes.is_empty()) else {
+        if volumes.is_empty() {
             continue;
-        };
+        }
+        let id = container.id;
         let mut own = match known.remove(&id) {
             Some(own) => own,
             None => match found(docker.inspect_container::<Value>(&id).await) {

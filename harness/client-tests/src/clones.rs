@@ -107,7 +107,7 @@ fn clone(cluster: &mut Cluster, from: VolumeEra, to: VolumeId, seed: u64) -> Vec
         let request: CopyRequest = in_flight.swap_remove(rng.below(in_flight.len()));
         let response = send(cluster, request.place, request.body.clone());
         assert!(response.0.is_ok(), "{response:?}");
-        copy.on_reply(request.id, Some(response).filter(|_| rng.below(5) > 0));
+        copy.on_reply(request.id, (rng.below(5) > 0).then_some(response));
         sent.push(request);
     }
     sweep(

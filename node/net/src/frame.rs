@@ -122,8 +122,8 @@ impl Prefix {
             self.payload_crc,
         ];
         let mut bytes = [0; PREFIX_BYTES];
-        for (place, word) in bytes.chunks_exact_mut(4).zip(words) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+            *place = word.to_le_bytes();
         }
         bytes
     }

@@ -70,7 +70,7 @@ impl Timeline {
             // A reader may still see the earlier inode.
             let known = self.record.files.entry(*ino).or_insert((time, *ctime));
             *known = (time, known.1.min(*ctime));
-            let listed = Some(*ino).filter(|_| self.unsettled.len() < FILES_MAX);
+            let listed = (self.unsettled.len() < FILES_MAX).then_some(*ino);
             self.unsettled.insert(listed, time);
         }
         (self.last_event, self.is_dirty) = (time, true);

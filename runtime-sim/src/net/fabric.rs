@@ -420,10 +420,8 @@ impl State {
         if let Received::Bytes(bytes) = &received {
             peer.blocked_since = None;
             peer.wake();
-            let words = bytes
-                .chunks_exact(4)
-                .take(5)
-                .map(|word| u64::from(u32::from_le_bytes(word.try_into().expect("four bytes"))));
+            let words = (bytes.as_chunks().0.iter().take(5))
+                .map(|word| u64::from(u32::from_le_bytes(*word)));
             let mut numbers = vec![id.0, end.machine.into()];
             numbers.extend(words);
             context::record("deliver", &numbers);

@@ -146,7 +146,7 @@ pub(super) async fn start_reader(
         kind: Kind::Read,
     };
     runtime.clone().spawn(async move {
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             let _recorded = read_cold(&client, &record, worker, file, round).await;
             runtime.sleep(worker.kind.pause()).await;
         }
@@ -206,7 +206,7 @@ impl Mount {
         for kind in Kind::ALL {
             let (mount, clock) = (self.clone(), runtime.clone());
             runtime.spawn(async move {
-                for round in 0.. {
+                for round in 0..=u64::MAX {
                     // A failure is in the record, and ends only its round.
                     let _ = mount.work(kind, round, watched).await;
                     clock.sleep(kind.pause()).await;

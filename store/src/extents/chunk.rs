@@ -270,8 +270,8 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
             return Ok(Some(piece.pages().start));
         }
         let pages = piece.pages().zip(&piece.crcs);
-        let mut read = pages.zip(buffer.chunks_exact(PAGE_BYTES));
-        let bad = read.find(|((page, crc), bytes)| sum.of(*page, bytes) != **crc);
+        let mut read = pages.zip(buffer.as_chunks::<PAGE_BYTES>().0);
+        let bad = read.find(|((page, crc), bytes)| sum.of(*page, *bytes) != **crc);
         Ok(bad.map(|((page, _), _)| page))
     }
 }
@@ -581,7 +581,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
 
     fn piece(&self, key: &[u8], page: u16, run: BlockRun, bytes: &[u8]) -> Piece {
         let sum = PageSum::new(self.maps.lineage(), key);
-        let pages = bytes.chunks_exact(PAGE_BYTES);
+        let pages = bytes.as_chunks::<PAGE_BYTES>().0.iter();
         let crcs = pages
             .zip(page..)
             .map(|(bytes, page)| sum.of(page, bytes))

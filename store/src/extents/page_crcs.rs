@@ -38,9 +38,8 @@ pub(super) fn append_page(first: u32, page: u32) -> u32 {
 
 /// The CRC of `bytes`, and the CRCs of its whole pages.
 pub(super) fn compute(bytes: &[u8]) -> (u32, Vec<u32>) {
-    let pages = bytes.chunks_exact(PAGE_BYTES);
-    let tail = pages.remainder();
-    let pages: Vec<u32> = pages.map(crc32_iscsi).collect();
+    let (pages, tail) = bytes.as_chunks::<PAGE_BYTES>();
+    let pages: Vec<u32> = pages.iter().map(|page| crc32_iscsi(page)).collect();
     let whole = pages.iter().copied().fold(0, append_page);
     (
         super::checksum::Crc::resume(whole).add(tail).finish(),

@@ -34,7 +34,7 @@ impl Known {
         self.forget(offset, bytes.len());
         let first = offset.next_multiple_of(BLOCK_BYTES as u64);
         let skipped = index(first - offset).min(bytes.len());
-        let whole = bytes[skipped..].chunks_exact(BLOCK_BYTES);
+        let (whole, _) = bytes[skipped..].as_chunks::<BLOCK_BYTES>();
         for (block, bytes) in (block_at(first)..).zip(whole) {
             self.sums[block] = sum_of(bytes);
         }
@@ -96,7 +96,7 @@ impl Known {
     fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = offset.next_multiple_of(BLOCK_BYTES as u64);
         let skipped = index(first - offset).min(bytes.len());
-        let whole = bytes[skipped..].chunks_exact(BLOCK_BYTES);
+        let (whole, _) = bytes[skipped..].as_chunks::<BLOCK_BYTES>();
         let known = self.sums.iter().skip(block_at(first));
         known
             .zip(whole)

@@ -57,7 +57,7 @@ pub(super) fn respond(
     } else {
         let serial = cx.views.next_serial();
         let (answer, views) = read(&view, id, query, serial)?;
-        answer.with_views(Some(views).filter(|_| header.aside.generation > 0))
+        answer.with_views((header.aside.generation > 0).then_some(views))
     };
     cx.env.respond(asker, answer);
     Ok(())

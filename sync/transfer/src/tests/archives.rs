@@ -44,7 +44,11 @@ fn any_layout() -> impl Strategy<Value = Layout> {
             end += length.saturating_sub(1000);
             ends.push(end);
         }
-        Layout::new(end, ends.chunks_exact(2).map(|pair| pair[0]..pair[1])).unwrap()
+        Layout::new(
+            end,
+            ends.as_chunks::<2>().0.iter().map(|pair| pair[0]..pair[1]),
+        )
+        .unwrap()
     })
 }
 
