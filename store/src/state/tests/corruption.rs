@@ -232,7 +232,7 @@ fn an_unavailable_disk_is_not_reported_as_corrupt() {
     drop(db);
     let verify = || open(&dir, &[]).unwrap().db.view().unwrap().verify();
     let image = dir.image("data-0000");
-    let [first, second] = *b"ab".map(|letter| positions(&image, &[letter; 4096])[0]);
+    let [first, second] = b"ab".map(|letter| positions(&image, &[letter; 4096])[0]);
     // The first can be read, then neither.
     dir.fail_reads("data-0000", first, 1..u32::MAX);
     dir.wear_out("data-0000", second);
