@@ -69,6 +69,17 @@ def own_writes_keep_pages(a: Path, _b: Path) -> None:
     raise AssertionError(f"pages that need a READ again: {lost}")
 
 
+def stat_keeps_written_pages(a: Path, _b: Path) -> None:
+    """A program can map them without a request, and a direct read into a dropped page would be lost."""
+    for attempt in range(ATTEMPTS):
+        fd = os.open(path := a / f"written{attempt}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        os.write(fd, bytes(PAGE * PAGES))
+        path.stat()
+        if missing_pages(mmap.mmap(fd, 0)) == 0:
+            return
+    raise AssertionError("stat has dropped the pages")
+
+
 def write_only_handle_drops_only_its_pages(a: Path, _b: Path) -> None:
     for attempt in range(ATTEMPTS):
         fd, mapping = cached(path := a / f"direct{attempt}")
@@ -150,6 +161,7 @@ def read_overtakes_write(a: Path, b: Path) -> None:
 
 for test in (
     own_writes_keep_pages,
+    stat_keeps_written_pages,
     write_only_handle_drops_only_its_pages,
     remote_writes_drop_pages,
     remote_chmod_is_enforced,

@@ -147,6 +147,7 @@ impl FileState {
     pub(super) fn opened(&mut self, flags: OpenFlags) {
         self.opens += 1;
         self.writers += u32::from(flags.write);
+        self.own_writes.may_be_mapped |= flags.read && flags.write;
     }
 
     pub(super) fn closed(&mut self, flags: OpenFlags) {
@@ -154,7 +155,7 @@ impl FileState {
         self.writers = self.writers.saturating_sub(u32::from(flags.write));
         if self.writers == 0 {
             self.unmapped();
-            self.own_writes.is_mapped = false;
+            (self.own_writes.may_be_mapped, self.own_writes.is_mapped) = (false, false);
             self.rewritten &= !flags.write;
         }
     }

@@ -31,6 +31,8 @@ pub(super) struct OwnWrites {
     requests: u64,
     /// A program has read through the page cache under this lease.
     is_read: bool,
+    /// A read-write handle has been opened, through which a program can map the pages of its writes without a request.
+    pub(super) may_be_mapped: bool,
     /// A mapping has been written back, and may still exist. Dropping a page would lose a direct read into it.
     pub(super) is_mapped: bool,
     permissions: Option<Permissions>,
@@ -76,7 +78,7 @@ impl OwnWrites {
         self.may_lack_attrs |=
             *self.permissions.get_or_insert(permissions(attr)) != permissions(attr);
         self.requests += u64::from(!self.is_mapped || request == AttrRequest::Read);
-        let is_used = self.is_read || self.is_mapped;
+        let is_used = self.is_read || self.may_be_mapped || self.is_mapped;
         let pays = is_used && self.requests <= REQUESTS_MIN + attr.size / PAGE_BYTES as u64;
         match (self.held_mtime.filter(|_| pays), request) {
             (Some(mtime), AttrRequest::Read | AttrRequest::Entry) => AttrReply::WithMtime(mtime),

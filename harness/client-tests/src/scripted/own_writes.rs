@@ -28,12 +28,17 @@ fn reply(net: &mut Cluster, file: File, kind: AttrRequest) -> AttrReply {
 
 /// A file that mount 0 has read and then written, and the reply that keeps its pages.
 fn rewritten() -> (Cluster, File, AttrReply) {
-    let (mut net, file) = with_content(2, 1, b"old");
+    let (mut net, (ino, handle)) = with_content(2, 1, b"old");
+    let first = reply(&mut net, (ino, handle), AttrRequest::Entry);
+    assert!(matches!(first, AttrReply::WithMtime(_)), "it may be mapped");
+    let owner = None;
+    net.call(Call::Release { ino, handle, owner }).unwrap();
     assert_eq!(
-        reply(&mut net, file, AttrRequest::Stat),
+        reply(&mut net, (ino, handle), AttrRequest::Stat),
         AttrReply::Current,
         "it has no reader"
     );
+    let file = open(&mut net, 0, ino, BOTH);
     let (before, _) = request(&mut net, file, AttrRequest::Read);
     write(&mut net, 0, file, 0, b"new");
     (net, file, AttrReply::WithMtime(before.mtime))
