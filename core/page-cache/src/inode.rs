@@ -1,6 +1,7 @@
 //! The state machine of one file that is open, or has requests in progress.
 
 mod access;
+mod cached_writes;
 mod invalidation;
 mod replies;
 mod resize;
@@ -14,10 +15,10 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
+use self::cached_writes::LastPage;
 use crate::accesses::Accesses;
 use crate::appends::Appends;
 use crate::inode_lock::InodeLock;
-use crate::mask::Mask;
 use crate::pages::Pages;
 use crate::port::{Action, Caller, Config, Content, Event, OpenMode, Rollback};
 use crate::purge::{Purge, SLOT_TIME};
@@ -26,8 +27,17 @@ use crate::rollback::FailedWrites;
 use crate::size::{Bounds, KernelSize};
 use crate::waiter::Waiter;
 
-/// A request that was queued during an upgrade arrives within this time.
-const UPGRADE_TIME: Duration = Duration::from_secs(10);
+/// A program's truncation follows its check of privileges within this time. Any program may make that check too.
+const CHECK_TIME: Duration = Duration::from_millis(100);
+
+/// A copy after which the kernel discards bytes outside its range (`__fuse_copy_file_range`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Discard {
+    None,
+    Running,
+    /// Its caller keeps the inode's lock until it has discarded them.
+    Answered,
+}
 
 /// What is remembered of a file that is not in use.
 #[derive(Clone, Copy, Debug)]
@@ -63,17 +73,10 @@ pub(crate) struct Inode<T> {
     size: KernelSize,
     lock: InodeLock,
     pages: Pages,
-    /// The kernel's size when it requested a page that reached beyond it. A write that had read that size zeroes the page
-    /// from there to its own offset (`fuse_perform_write`).
-    outdated_end: Option<u64>,
-    /// Cached bytes beyond the kernel's size, which it may zero at any time. Their page is dropped before the size grows.
-    beyond_end: Option<Mask>,
-    /// See [`crate::Permit::was_end_zeroed`].
-    was_end_zeroed: bool,
-    /// Until then, the same may have happened under an earlier process.
-    end_inherited_until: Instant,
-    /// See [`Event::PrivilegesChecked`]. No request under the inode's lock has followed.
-    are_privileges_checked: bool,
+    last_page: LastPage,
+    discard: Discard,
+    /// The latest [`Event::PrivilegesChecked`], unless a request under the inode's lock has followed.
+    privileges_checked: Option<Instant>,
     appends: Appends,
     accesses: Accesses<T>,
     waiters: Vec<Waiter<T>>,
@@ -97,11 +100,9 @@ impl<T> Inode<T> {
             size: KernelSize::new(closed.size),
             lock: InodeLock::default(),
             pages,
-            outdated_end: None,
-            beyond_end: None,
-            was_end_zeroed: false,
-            end_inherited_until: Instant(0),
-            are_privileges_checked: false,
+            last_page: LastPage::default(),
+            discard: Discard::None,
+            privileges_checked: None,
             appends: Appends::default(),
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
@@ -117,8 +118,7 @@ impl<T> Inode<T> {
             && self.waiters.is_empty()
             && self.pages.is_idle()
             && !self.purge.is_active()
-            && !self.size.is_raising()
-            && !self.size.is_refreshing();
+            && !self.size.is_busy();
         is_idle.then(|| Closed {
             size: self.size.settled(),
             has_pages: !self.pages.is_empty(),
@@ -142,23 +142,15 @@ impl<T> Inode<T> {
         self.pages.may_cache(bytes) && self.can_dirty()
     }
 
-    /// Whether a mapping may store to the bytes from `offset` on while the inode's lock is held.
-    pub(crate) fn may_store_from(&self, offset: u64) -> bool {
-        self.can_dirty() && (!self.is_leased() || offset < self.file_size())
+    /// Whether a copy to this range covers only a part of a page that has other bytes.
+    pub(crate) fn discards_others(&self, range: &Range<u64>) -> bool {
+        let is_inside = |at| !self.pages.around(at).is_empty();
+        is_inside(range.start)
+            || (is_inside(range.end) && (!self.is_leased() || range.end < self.file_size()))
     }
 
     pub(crate) fn may_append_at(&self, offset: u64) -> bool {
         self.appends.may_start_at(offset)
-    }
-
-    pub(crate) fn was_end_zeroed(&self, now: Instant) -> bool {
-        self.was_end_zeroed || now < self.end_inherited_until
-    }
-
-    /// No write is under way whose bytes were zeroed. A refresh may still truncate the page under the next one.
-    const fn forget_zeroed_end(&mut self) {
-        self.was_end_zeroed &= self.size.is_refreshing();
-        self.end_inherited_until = Instant(0);
     }
 
     /// The kernel's size. For an inherited file it is assumed to be the client's.
@@ -170,9 +162,18 @@ impl<T> Inode<T> {
     }
 
     /// A request has arrived that holds the inode's lock, and is no write.
-    const fn on_other_call(&mut self) {
+    fn on_other_call(&mut self) {
         self.appends.on_returned();
-        self.are_privileges_checked = false;
+        self.privileges_checked = None;
+    }
+
+    /// The earlier holders of the inode's lock have returned, or the mount cannot find out.
+    fn on_inode_locked(&mut self) {
+        self.size.on_locked();
+        self.appends.on_returned();
+        if self.discard == Discard::Answered {
+            self.discard = Discard::None;
+        }
     }
 
     /// Whether a page may be written back after it has been dropped.
@@ -206,9 +207,11 @@ impl<T> Inode<T> {
             self.failed_writes.explain(now, caller, size),
             self.size.settled().high,
         );
-        let is_unchecked = !self.are_privileges_checked;
+        let is_unchecked = self
+            .privileges_checked
+            .is_none_or(|at| at + CHECK_TIME <= now);
         let follows_failure = has_failed && size <= high;
-        if follows_failure && is_unchecked {
+        if follows_failure && self.privileges_checked.is_none() {
             Rollback::Likely
         } else if follows_failure || is_unchecked && self.may_append_at(size) {
             // Any program may have read the attribute, so that alone must not remove another mount's bytes.
@@ -258,6 +261,7 @@ impl<T> Inode<T> {
 
         // Only now have all invalidations of stale pages started, which a raise must wait for (rule 2).
         self.update_size(cx);
+        self.request_proof();
         // The purge comes last, to see the pages that the steps above have added (rule 4).
         self.advance_purge(cx);
 
@@ -291,9 +295,9 @@ impl<T> Inode<T> {
                     self.writers.insert(handle);
                 }
             }
-            Event::InheritedZeroedEnd => self.end_inherited_until = cx.now + UPGRADE_TIME,
+            Event::InheritedZeroedEnd => self.last_page.on_inherited(cx.now),
             Event::Locking(caller) => self.appends.on_call_by(caller),
-            Event::PrivilegesChecked => self.are_privileges_checked = true,
+            Event::PrivilegesChecked => self.privileges_checked = Some(cx.now),
             Event::Inherited(handle, mode) => {
                 self.writers.extend(mode.relies_on_size().then_some(handle));
                 self.size.include(0);
@@ -308,8 +312,7 @@ impl<T> Inode<T> {
                     self.appends.on_returned();
                 }
                 let (thread, handle) = (0, Some(handle));
-                self.size
-                    .confirm_by_caller(cx.now, Caller { thread, handle });
+                self.size.on_call(cx.now, Caller { thread, handle });
             }
             Event::Begin(id, caller, access, token) => self.begin(cx, id, caller, access, token),
             Event::Finish(id, outcome, token) => self.finish(cx, id, outcome, token),
@@ -320,6 +323,8 @@ impl<T> Inode<T> {
             Event::Synced => {
                 self.forget_zeroed_end();
                 self.on_other_call();
+                self.on_inode_locked();
+                self.failed_writes.clear();
                 self.appends.forget_ends();
             }
             Event::Stalled(job) => {
@@ -334,15 +339,17 @@ impl<T> Inode<T> {
             }
             Event::Raised => self.on_raised(),
             Event::Refreshed(found) => self.on_refreshed(found),
+            Event::Measured(found) => self.size.watch.finish(cx.now, found),
             Event::InodeUnlocked => {
                 self.lock.on_ended();
                 if self.lock.has_failed() {
-                    self.appends.on_returned();
+                    self.on_inode_locked();
                 }
             }
             Event::Tick => {
                 // With `FUSE_ATOMIC_O_TRUNC`, an open empties the kernel's file late, even if another thread has written since.
-                self.size.expire(cx.now);
+                let (thread, handle) = (0, None);
+                self.size.on_call(cx.now, Caller { thread, handle });
                 // The client may have inherited an outdated size too.
                 let is_inherited = self.size.settled().high == u64::MAX;
                 self.is_unannounced |=

@@ -29,6 +29,7 @@ mod size;
 mod stale;
 mod table;
 mod waiter;
+mod watch;
 
 pub use self::port::{
     Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, Permit, Report,

@@ -33,6 +33,13 @@ impl Mask {
             .collect()
     }
 
+    pub(crate) const fn zeroed(range: Range<u64>) -> Self {
+        Self {
+            range,
+            condition: Condition::Zeroed,
+        }
+    }
+
     pub(crate) const fn always(range: Range<u64>) -> Self {
         Self {
             range,

@@ -35,8 +35,6 @@ pub(crate) struct Job {
     pub(crate) masks: Vec<Mask>,
     /// The pages are current, so that no reply waits for it.
     pub(crate) is_purge: bool,
-    /// Threads that must run before it ends, in addition to the readers.
-    pub(crate) threads: Vec<u32>,
     /// The last page is being read again, and a reader may still hold its predecessor.
     pub(crate) awaits_readers: bool,
     /// See [`Action::DropPages`].
@@ -75,6 +73,8 @@ pub(crate) struct Pages {
     /// reads or writes the page again (`fuse_wait_on_page_writeback`).
     copies: Vec<Mask>,
     last_job: JobId,
+    /// The latest job of a purge that has ended. It has dropped the pages of all earlier ones.
+    last_pass: JobId,
 }
 
 impl Pages {
@@ -88,6 +88,7 @@ impl Pages {
             jobs: Vec::new(),
             copies: Vec::new(),
             last_job: JobId::default(),
+            last_pass: JobId::default(),
         }
     }
 
@@ -142,6 +143,16 @@ impl Pages {
         let mut found = Ranges::default();
         for range in self.ranges() {
             found.insert(intersection(range, within));
+        }
+        found
+    }
+
+    /// The pages that a purge has yet to drop. An earlier job may never get to its own, if a held request blocks it.
+    pub(crate) fn unpurged(&self) -> Ranges {
+        let mut found = self.cached.clone();
+        for (_, job) in self.jobs.iter().filter(|(id, _)| *id > self.last_pass) {
+            let pages = job.ranges.iter().chain(&job.tail);
+            pages.for_each(|it| found.insert(it.clone()));
         }
         found
     }
@@ -217,7 +228,7 @@ impl Pages {
         if !job.is_purge {
             self.cached.coarsen(RANGES_MAX);
         }
-        let mut readers = job.threads.clone();
+        let mut readers = Vec::new();
         if has_padding {
             self.readers.retain_mut(|(thread, lifetime)| {
                 readers.push(*thread);
@@ -241,6 +252,9 @@ impl Pages {
     pub(crate) fn finish(&mut self, id: JobId, leaves_copies: bool) {
         for (_, job) in self.jobs.extract_if(.., |(own, _)| *own == id) {
             self.copies.extend(job.masks().filter(|_| leaves_copies));
+            if job.is_purge && !job.drains {
+                self.last_pass = id;
+            }
         }
         self.limit_copies();
     }

@@ -147,6 +147,8 @@ pub enum Access {
 pub enum Outcome {
     /// It failed, but may have taken effect.
     Failed,
+    /// A write has changed nothing, and the adapter begins it again.
+    Postponed,
     /// It succeeded for this many bytes. A truncation has none.
     Done(u64),
     /// An OPEN with O_TRUNC succeeded.
@@ -233,6 +235,8 @@ pub enum Event<T> {
     Raised,
     /// An [`Action::Refresh`] has ended, with the kernel's size afterwards if the file could be reached.
     Refreshed(Option<u64>),
+    /// An [`Action::Measure`] has ended, with the kernel's size if the file could be reached.
+    Measured(Option<u64>),
     /// An [`Action::Poll`] has ended.
     Polled,
     /// A timer has expired.
@@ -263,7 +267,7 @@ pub enum Action<T> {
         ranges: Vec<Range<u64>>,
         /// One more page, which a write may keep locked until its reply.
         tail: Option<Range<u64>>,
-        /// Threads that may hold a dropped page inside read(2), or a reply with an outdated size. The job ends once each has run.
+        /// Threads that may hold a dropped page inside read(2). The job ends once each has run.
         readers: Vec<u32>,
         /// Finally, wait until the write-backs that the kernel has queued have begun.
         drains: bool,
@@ -272,13 +276,15 @@ pub enum Action<T> {
     RaiseSize(u64),
     /// Stat the file through the mount, which is the only way to lower the kernel's size and know it.
     Refresh,
+    /// Read the kernel's size without a request, for a few milliseconds or until it has this value.
+    Measure(u64),
     /// Make the client fetch the file's attributes.
     Poll,
     /// Acknowledge [`Event::Purge`] to the client.
     Purged {
         /// The number of requests that this answers.
         requests: u32,
-        /// No page is cached. Otherwise only the pages from before the requests are gone.
+        /// No page is cached. Without a lease, only the pages from before the requests may be gone.
         is_empty: bool,
     },
 }
@@ -286,8 +292,7 @@ pub enum Action<T> {
 /// The conditions under which a request proceeds.
 #[derive(Clone, Debug, Default)]
 pub struct Permit {
-    /// The size that the reply must have, in place of its own. Such a reply must be sent before a later
-    /// [`Action::DropPages`] waits for its threads.
+    /// The size that the reply must have, in place of its own.
     pub size: Option<u64>,
     /// The kernel must not store the reply, so its attributes are to be invalidated first.
     pub is_outdated: bool,

@@ -17,13 +17,13 @@ use crate::ranges::Ranges;
 
 /// A pass waits this long after a read, so that the reader can use its page.
 const COPY_TIME: Duration = Duration::from_millis(1);
-/// After this time, a pass is assumed to wait for the held requests in its ranges.
+/// After this time, a pass is assumed to wait for the held requests in its ranges. It doubles with each pass, so that one
+/// ends without having served any.
 const LOCK_TIME: Duration = Duration::from_millis(2);
 /// After this time, it may wait for the background slots that the others use.
 pub(crate) const SLOT_TIME: Duration = Duration::from_millis(200);
 /// A thread in fsync(2) holds further write-back until it has woken up from the previous one.
 const WAKE_TIME: Duration = Duration::from_millis(5);
-const PASSES_MAX: u32 = 100;
 /// A thread that keeps truncating the file delays a purge by this many drains.
 const DRAINS_MAX: u32 = 3;
 
@@ -32,6 +32,8 @@ struct Pass {
     job: JobId,
     ranges: Ranges,
     started: Instant,
+    /// See [`LOCK_TIME`].
+    blocked_at: Instant,
 }
 
 /// What a purge does next.
@@ -87,11 +89,6 @@ impl Purge {
         self.requests > 0
     }
 
-    /// Whether programs have added pages during so many passes that the purge ends without an empty cache.
-    pub(crate) const fn is_exhausted(&self) -> bool {
-        self.passes >= PASSES_MAX
-    }
-
     /// Whether the latest purge would still wait for the end of an append.
     pub(crate) fn is_patient(&self, now: Instant) -> bool {
         now < self.patient_until
@@ -119,12 +116,13 @@ impl Purge {
     }
 
     pub(crate) fn on_started(&mut self, started: Instant, job: JobId, ranges: Ranges) {
-        self.passes += 1;
         self.pass = Some(Pass {
             job,
             ranges,
             started,
+            blocked_at: started + LOCK_TIME * 2_u32.saturating_pow(self.passes),
         });
+        self.passes += 1;
     }
 
     pub(crate) fn on_dropped(&mut self, job: JobId) {
@@ -134,7 +132,7 @@ impl Purge {
     /// Whether a request that adds pages, and may have locked `locked`, must wait.
     pub(crate) fn holds(&self, now: Instant, locked: &Range<u64>, is_filling: bool) -> bool {
         let is_needed = self.pass.as_ref().is_some_and(|pass| {
-            (now >= pass.started + LOCK_TIME && pass.ranges.overlaps(locked))
+            (now >= pass.blocked_at && pass.ranges.overlaps(locked))
                 || (now >= pass.started.max(self.last_fill) + SLOT_TIME && !is_filling)
         });
         self.is_active() && !is_needed
@@ -150,8 +148,8 @@ impl Purge {
             return Step::Wait;
         }
         // Without a lease, reads can take any time, and no recall waits for the result.
-        let gives_up = !file.is_leased || self.is_exhausted();
-        let is_dropped = self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling));
+        let is_dropped =
+            self.passes > 0 && (!file.is_leased || (file.is_empty && !file.is_filling));
         let must_drain = file.is_leased && self.drains > 0 && !self.is_drained;
         if self.passes > 0
             && file.is_leased
@@ -187,7 +185,7 @@ impl Purge {
         let times = match &self.pass {
             _ if self.requests == 0 => return None,
             Some(pass) => [
-                pass.started + LOCK_TIME,
+                pass.blocked_at,
                 pass.started.max(self.last_fill) + SLOT_TIME,
             ],
             None => [self.last_fill + COPY_TIME, self.last_write_back + WAKE_TIME],

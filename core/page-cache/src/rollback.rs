@@ -9,7 +9,7 @@ use core::time::Duration;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use crate::port::{Access, Caller, Report};
+use crate::port::{Access, Caller};
 
 /// The truncation follows the last reply to the write within this time.
 const DELAY_MAX: Duration = Duration::from_secs(10);
@@ -70,11 +70,14 @@ impl FailedWrites {
             .retain(|it| it.caller != caller || continues(it.offset));
     }
 
-    /// The rollback has been answered, or the thread has begun another system call.
-    pub(crate) fn on_report(&mut self, caller: Caller, report: Report) {
-        let is_set = matches!(report, Report::Set(_));
-        self.0
-            .retain(|it| !(caller.is_thread(it.caller.thread) || (is_set && it.caller == caller)));
+    /// A thread has begun another system call.
+    pub(crate) fn on_call_by(&mut self, caller: Caller) {
+        self.0.retain(|it| !caller.is_thread(it.caller.thread));
+    }
+
+    /// Another request holds the inode's lock, which a write keeps until its rollback has been answered.
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
     }
 }
 
@@ -95,7 +98,6 @@ mod tests {
         writes.on_failed(now, second, 0, 100);
         assert!(writes.explain(now, first, 100));
         assert!(!writes.explain(now, first, 99));
-        writes.on_report(first, Report::Set(100));
-        assert!(!writes.explain(now, first, 100) && writes.contains(second));
+        assert!(writes.contains(second));
     }
 }

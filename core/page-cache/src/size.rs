@@ -1,18 +1,18 @@
-//! Bounds on the kernel's size of one file (`i_size`).
+//! What the mount knows of the kernel's size of one file (`i_size`).
 //!
-//! A reply changes that size only when the calling thread wakes up, which the mount cannot observe. Such a change stays
-//! *pending* until a later request proves that it has happened.
+//! A reply changes that size only when the calling thread wakes up. Until then it is *in flight*, which no measurement shows.
+//! Its caller holds the inode's lock, so any later holder of that lock proves that it has taken effect.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::Handle;
 
 use crate::port::Caller;
+use crate::watch::Watch;
 
-/// A thread is assumed to process its reply within this time.
-const WAKE_UP_MAX: Duration = Duration::from_secs(2);
+/// An open sets the size without the inode's lock. It is assumed to have returned after this time.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// An inclusive range of sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,45 +38,48 @@ impl Bounds {
     }
 }
 
-/// What the kernel does with the size in a reply.
+/// How the kernel holds the inode during a change that extends the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    /// It raises its size, and ignores attributes until then (`FUSE_I_SIZE_UNSTABLE`).
-    GuardedExtend,
-    /// It raises its size.
-    Extend,
-    /// The same for a direct write that may share the inode's lock. It can extend a file that another mount has truncated.
-    SharedExtend,
-    /// It sets its size under the inode's lock.
-    Set,
-    /// It sets its size while it opens this handle.
-    SetOnOpen(Handle),
+pub(crate) enum Hold {
+    /// It has the lock, and ignores attributes (`FUSE_I_SIZE_UNSTABLE`): a buffered write, a fallocate or a copy.
+    Guarded,
+    /// It has the lock: a direct append.
+    Exclusive,
+    /// It may share the lock: any other direct write.
+    Shared,
 }
 
-impl Effect {
-    pub(crate) const fn sets(self) -> bool {
-        matches!(self, Self::Set | Self::SetOnOpen(_))
-    }
-}
-
-#[derive(Debug)]
-struct Pending {
-    effect: Effect,
-    size: u64,
-    /// It may lower the kernel's size.
-    lowers: bool,
+/// The replies to the latest holders of the inode's lock.
+#[derive(Clone, Copy, Debug, Default)]
+struct InFlight {
+    /// Their thread, or 0 if it is unknown or there are several.
     thread: u32,
+    /// They set this size.
+    set: Option<u64>,
+    /// They raise it to this at most.
+    end: u64,
+    /// The kernel accepts attributes meanwhile.
+    is_unguarded: bool,
+}
+
+/// The reply to a CREATE, or to an OPEN with O_TRUNC, which sets the size.
+#[derive(Debug)]
+struct Opening {
+    caller: Caller,
+    size: u64,
     until: Instant,
 }
 
 /// The kernel's size of an open file, and the notifications that are changing it.
 #[derive(Debug)]
 pub(crate) struct KernelSize {
-    /// Holds once all pending changes have happened.
+    /// Holds once the replies in flight have taken effect.
     settled: Bounds,
     /// A lower bound that holds already.
     visible: u64,
-    pending: Vec<Pending>,
+    in_flight: InFlight,
+    openings: Vec<Opening>,
+    pub(crate) watch: Watch,
     /// The target of the running raise.
     raising: Option<u64>,
     /// During a refresh: the largest size that the kernel may have taken from elsewhere.
@@ -86,11 +89,13 @@ pub(crate) struct KernelSize {
 }
 
 impl KernelSize {
-    pub(crate) const fn new(bounds: Bounds) -> Self {
+    pub(crate) fn new(bounds: Bounds) -> Self {
         Self {
             settled: bounds,
             visible: bounds.low,
-            pending: Vec::new(),
+            in_flight: InFlight::default(),
+            openings: Vec::new(),
+            watch: Watch::default(),
             raising: None,
             refreshing: None,
             is_lowering: false,
@@ -106,27 +111,21 @@ impl KernelSize {
     }
 
     /// A lower bound on the size at any time when the kernel accepts attributes.
-    pub(crate) fn low_for_attributes(&self) -> u64 {
-        let mut pending = self.pending.iter();
-        match pending.all(|it| it.effect == Effect::GuardedExtend) {
-            true => self.settled.low,
-            false => self.visible,
+    pub(crate) const fn low_for_attributes(&self) -> u64 {
+        match self.in_flight.is_unguarded || !self.openings.is_empty() {
+            true => self.visible,
+            false => self.settled.low,
         }
     }
 
-    /// The threads that may have yet to set the size from their replies.
-    pub(crate) fn setters(&self) -> Vec<u32> {
-        let sets = self
-            .pending
-            .iter()
-            .filter(|it| it.effect.sets() && it.thread != 0);
-        sets.map(|it| it.thread).collect()
+    /// Whether a reply in flight would undo a raise.
+    pub(crate) const fn is_being_set(&self) -> bool {
+        self.in_flight.set.is_some()
     }
 
-    /// Those that may have yet to lower it.
-    pub(crate) fn truncaters(&self) -> Vec<u32> {
-        let lower = self.pending.iter().filter(|it| it.lowers && it.thread != 0);
-        lower.map(|it| it.thread).collect()
+    /// Whether a reply in flight would undo a refresh that lowers the size to this.
+    pub(crate) const fn may_rise_above(&self, size: u64) -> bool {
+        self.in_flight.end > size
     }
 
     pub(crate) const fn is_raising(&self) -> bool {
@@ -135,6 +134,15 @@ impl KernelSize {
 
     pub(crate) const fn is_refreshing(&self) -> bool {
         self.refreshing.is_some()
+    }
+
+    pub(crate) const fn is_lowering(&self) -> bool {
+        self.is_lowering
+    }
+
+    /// Whether the adapter is measuring or changing the size.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.watch.is_measuring() || self.is_raising() || self.is_refreshing()
     }
 
     /// The kernel may or may not take this size.
@@ -153,86 +161,103 @@ impl KernelSize {
         self.refreshing = self.refreshing.map(|high| high.max(size));
     }
 
-    /// Pending changes may happen after the one that was just recorded.
-    fn include_pending(&mut self) {
-        for index in 0..self.pending.len() {
-            let Pending { effect, size, .. } = self.pending[index];
-            self.may_rise_to(size);
-            if effect.sets() {
-                self.may_fall_to(size);
-            }
+    /// The replies in flight may take effect after the change that was just recorded.
+    fn include_in_flight(&mut self) {
+        self.may_rise_to(self.in_flight.end);
+        let opened = self.openings.iter().map(|it| it.size);
+        for size in Vec::from_iter(opened.chain(self.in_flight.set)) {
+            self.include(size);
         }
     }
 
-    /// A reply with this effect is about to be sent.
-    pub(crate) fn apply(&mut self, now: Instant, thread: u32, effect: Effect, mut size: u64) {
-        let lowers = effect.sets() && size < self.settled.high;
-        if effect == Effect::Set {
-            self.confirm_by_lock();
-        }
-        if effect.sets() {
-            self.settled = Bounds::exactly(size);
-            self.visible = self.visible.min(size);
-        } else {
-            self.settled.low = self.settled.low.max(size);
-            let is_parallel = |it: &Pending| {
-                [effect, it.effect] == [Effect::SharedExtend; 2]
-                    && it.thread != thread
-                    && now < it.until
-            };
-            // The requests of one write(2) take effect together, and after those of the lock's previous holder.
-            let earlier = self
-                .pending
-                .extract_if(.., |it| !it.effect.sets() && !is_parallel(it));
-            size = earlier.fold(size, |size, it| size.max(it.size));
-        }
-        self.may_rise_to(size);
-        self.include_pending();
-        self.pending.push(Pending {
-            effect,
-            size,
-            lowers,
+    /// The reply to a SETATTR or a LINK is about to be sent.
+    pub(crate) fn set(&mut self, now: Instant, thread: u32, size: u64) {
+        self.on_locked();
+        self.replace(now, size);
+        self.in_flight = InFlight {
             thread,
-            until: now + WAKE_UP_MAX,
+            set: Some(size),
+            end: size,
+            is_unguarded: true,
+        };
+    }
+
+    /// The same for an [`Opening`].
+    pub(crate) fn open(&mut self, now: Instant, caller: Caller, size: u64) {
+        self.replace(now, size);
+        self.openings.push(Opening {
+            caller,
+            size,
+            until: now + OPEN_TIME_MAX,
         });
     }
 
-    /// A request holds the inode's lock alone, so the earlier holders have set their sizes.
-    pub(crate) fn confirm_by_lock(&mut self) {
-        self.retire(|it| !matches!(it.effect, Effect::SetOnOpen(_)));
+    fn replace(&mut self, now: Instant, size: u64) {
+        if self.settled != Bounds::exactly(size) {
+            self.watch.expect(now, size, size < self.settled.high);
+        }
+        self.settled = Bounds::exactly(size);
+        self.include(size);
+        self.include_in_flight();
     }
 
-    /// A request that changes the file has arrived. It may continue a write, so extensions stay pending.
-    pub(crate) fn confirm_by_change(&mut self, caller: Caller) {
-        self.retire(|it| match it.effect {
-            // With a handle, the caller holds the inode's lock.
-            Effect::Set => caller.handle.is_some(),
-            Effect::SetOnOpen(handle) => caller.handle == Some(handle),
-            Effect::Extend | Effect::SharedExtend | Effect::GuardedExtend => false,
+    /// The same for a change that ends at `end`.
+    pub(crate) fn extend(&mut self, thread: u32, hold: Hold, end: u64) {
+        let earlier = self.in_flight;
+        let is_parallel =
+            hold == Hold::Shared && earlier.thread != thread && earlier.end > self.visible;
+        self.in_flight = InFlight {
+            thread: if is_parallel { 0 } else { thread },
+            set: earlier.set,
+            end: earlier.end.max(end),
+            is_unguarded: earlier.is_unguarded || hold != Hold::Guarded,
+        };
+        self.watch.on_growth(end);
+        self.settled.low = self.settled.low.max(end);
+        self.include_in_flight();
+    }
+
+    /// A request holds the inode's lock alone and continues no write, so the earlier holders have returned.
+    pub(crate) fn on_locked(&mut self) {
+        self.in_flight = InFlight::default();
+        self.note_returns();
+    }
+
+    /// A request that changes the file has arrived. With a handle it holds the inode's lock, but it may continue a write.
+    pub(crate) fn on_change(&mut self, caller: Caller) {
+        if caller.handle.is_some() && self.is_being_set() {
+            self.in_flight = InFlight::default();
+        }
+        self.openings.retain(|it| it.caller.handle != caller.handle);
+        self.note_returns();
+    }
+
+    /// A request shows that its thread has begun another system call, and that its handle is open.
+    pub(crate) fn on_call(&mut self, now: Instant, caller: Caller) {
+        if caller.is_thread(self.in_flight.thread) {
+            self.in_flight = InFlight::default();
+        }
+        self.openings.retain(|it| {
+            let own = it.caller;
+            now < it.until && own.handle != caller.handle && !caller.is_thread(own.thread)
         });
+        self.note_returns();
     }
 
-    /// A request shows that its thread has begun another system call.
-    pub(crate) fn confirm_by_caller(&mut self, now: Instant, caller: Caller) {
-        let opened = caller.handle.map(Effect::SetOnOpen);
-        self.retire(|it| {
-            caller.is_thread(it.thread) || opened == Some(it.effect) || it.until <= now
-        });
-    }
-
-    pub(crate) fn expire(&mut self, now: Instant) {
-        self.retire(|it| it.until <= now);
-    }
-
-    fn retire(&mut self, has_happened: impl Fn(&Pending) -> bool) {
-        self.pending.retain(|it| !has_happened(it));
-        if self.pending.is_empty() {
-            self.visible = self.settled.low;
+    fn note_returns(&mut self) {
+        if self.openings.is_empty() && !self.is_being_set() {
+            if !self.is_lowering {
+                self.watch.cancel();
+            }
+            if self.in_flight.end == 0 {
+                self.visible = self.settled.low;
+            }
         }
     }
 
     pub(crate) fn start_raise(&mut self, size: u64) {
         self.raising = Some(size);
+        self.watch.on_growth(size);
         self.may_rise_to(size);
     }
 
@@ -241,24 +266,23 @@ impl KernelSize {
         let size = self.raising.take().expect("a raise is running");
         self.settled.low = self.settled.low.max(size.min(current));
         self.visible = self.visible.max(size.min(current));
-        self.include_pending();
+        self.include_in_flight();
         size
     }
 
     pub(crate) fn start_refresh(&mut self) {
         self.refreshing = Some(self.raising.unwrap_or(0));
-        self.include_pending();
+        self.include_in_flight();
     }
 
     /// The size for the reply to a refresh. Growth is left to a raise, which waits for stale pages.
-    pub(crate) fn lower(&mut self, size: u64) -> u64 {
+    pub(crate) fn lower(&mut self, now: Instant, size: u64) -> u64 {
         self.is_lowering = self.is_refreshing();
+        if self.is_lowering && size < self.settled.high {
+            self.watch.expect(now, size, true);
+        }
         self.may_fall_to(size);
         size.min(self.settled.high)
-    }
-
-    pub(crate) const fn is_lowering(&self) -> bool {
-        self.is_lowering
     }
 
     pub(crate) fn finish_refresh(&mut self, found: Option<u64>) {
@@ -268,6 +292,7 @@ impl KernelSize {
             self.settled.high = found.max(others);
             self.may_fall_to(found);
         }
+        self.note_returns();
     }
 }
 
@@ -276,17 +301,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_parallel_write_is_pending_until_its_own_thread_has_run() {
+    fn one_thread_proves_nothing_about_a_parallel_write() {
         let (mut size, now) = (KernelSize::new(Bounds::exactly(0)), Instant(0));
-        size.apply(now, 1, Effect::SharedExtend, 100);
-        size.apply(now, 2, Effect::SharedExtend, 60);
-        let caller = |thread| Caller {
-            thread,
-            handle: None,
-        };
-        size.confirm_by_caller(now, caller(2));
+        size.extend(1, Hold::Shared, 100);
+        size.extend(2, Hold::Shared, 60);
+        let (thread, handle) = (2, None);
+        size.on_call(now, Caller { thread, handle });
         assert!(size.visible() <= 60, "the other writer may not have woken");
-        size.confirm_by_caller(now, caller(1));
+        size.on_locked();
         assert_eq!(size.visible(), 100);
     }
 }

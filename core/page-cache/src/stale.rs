@@ -2,14 +2,13 @@
 
 use alloc::vec::Vec;
 
-use crate::mask::{Condition, Mask};
+use crate::mask::Mask;
 use crate::pages::Pages;
 use crate::port::{Access, Caller};
 
 /// The bytes that may be wrong in cached pages once a change is applied to a file of `size` bytes.
 pub(crate) fn stale_bytes(
     pages: &mut Pages,
-    outdated_end: &mut Option<u64>,
     size: u64,
     caller: Caller,
     change: &Access,
@@ -31,10 +30,6 @@ pub(crate) fn stale_bytes(
                 }
             };
             stale.extend(differs.then(|| Mask::always(range.clone())));
-            stale.extend(outdated_end.take().map(|end| Mask {
-                range: end..range.start.min(pages.round_up(end)),
-                condition: Condition::Zeroed,
-            }));
             range.start
         }
         Access::Allocate {

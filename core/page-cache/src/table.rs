@@ -264,11 +264,8 @@ impl<T> PageCache<T> {
     /// has dirtied their other bytes (`__fuse_copy_file_range`). FUSE does not report mappings, so any read-write handle counts.
     #[must_use]
     pub fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
-        let is_aligned = |at: u64| at.is_multiple_of(self.config.page_bytes);
-        self.inode(ino).is_none_or(|inode| {
-            (is_aligned(range.start) || !inode.can_dirty())
-                && (is_aligned(range.end) || !inode.may_store_from(range.end))
-        })
+        self.inode(ino)
+            .is_none_or(|inode| !inode.can_dirty() || !inode.discards_others(range))
     }
 
     /// Whether the kernel may send an append, or its next request, with this offset.

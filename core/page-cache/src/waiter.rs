@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::port::{Access, Caller, JobId, RequestId};
-use crate::size::Effect;
+use crate::size::Hold;
 
 /// Whether a request's caller holds the inode's lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,20 +35,24 @@ pub(crate) struct Needs {
     pub(crate) refreshes: u8,
     /// It needs a refresh that has not started yet.
     pub(crate) lacks_refresh: bool,
-    /// It has locked pages, so it waits only until a refresh has lowered the size.
+    /// It has locked pages, so it waits only for the reply to a refresh.
     pub(crate) lowering: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     pub(crate) follows_growth: bool,
     /// It is a SETATTR that may leave the kernel's size as it is.
     pub(crate) keeps_size: bool,
+    /// It is a write.
+    pub(crate) is_write: bool,
     /// It is a truncation that has changed the file.
     pub(crate) truncates: bool,
     /// It is a fill that the end of the file has cut short.
     pub(crate) is_short: bool,
+    /// It opens a handle that could store to a page which a copy is about to discard.
+    pub(crate) awaits_copy: bool,
     /// It is a fill whose `size` a local write is about to give the kernel anyway.
     pub(crate) has_own_growth: bool,
     pub(crate) lock: Lock,
-    /// It is an append, which the kernel would continue at this offset.
+    /// It is an append, which would continue at this offset.
     pub(crate) append_end: Option<u64>,
     /// No write-back of these bytes may be running.
     pub(crate) written: Range<u64>,
@@ -67,9 +71,13 @@ pub(crate) enum Then {
     /// The kernel receives attributes with this size, and may ignore them.
     Report(u64),
     /// It takes the file's size, or else this one.
-    Set(Effect, u64),
-    /// It takes exactly this size.
-    Apply(Effect, u64),
+    Set(u64),
+    /// It takes this size, which it has already.
+    Keep(u64),
+    /// It takes this size while it opens the caller's handle.
+    Open(u64),
+    /// It raises its size to this.
+    Extend(Hold, u64),
     /// It receives pages, with this many bytes unless the read has failed.
     Fill(RequestId, Option<u64>),
     /// It learns that the direct write at this offset has failed.
@@ -87,17 +95,18 @@ pub(crate) struct Waiter<T> {
 impl<T> Waiter<T> {
     /// Whether the kernel takes its size from the reply.
     pub(crate) const fn sets(&self) -> bool {
-        match self.then {
-            Then::Set(..) => true,
-            Then::Apply(effect, _) => effect.sets(),
-            _ => false,
-        }
+        matches!(self.then, Then::Set(_) | Then::Keep(_) | Then::Open(_))
+    }
+
+    /// Whether it may be a buffered write, which can keep its last page locked until the reply.
+    pub(crate) const fn is_guarded(&self) -> bool {
+        matches!(self.then, Then::Extend(Hold::Guarded, _))
     }
 
     /// The size to which the kernel extends the file after the reply, or 0.
     pub(crate) const fn extends_to(&self) -> u64 {
         match self.then {
-            Then::Apply(effect, size) if !effect.sets() => size,
+            Then::Extend(_, size) => size,
             _ => 0,
         }
     }
@@ -106,7 +115,7 @@ impl<T> Waiter<T> {
     pub(crate) fn is_direct_io(&self) -> bool {
         matches!(
             self.then,
-            Then::Apply(Effect::Extend | Effect::SharedExtend, _) | Then::Fail(_)
+            Then::Extend(Hold::Exclusive | Hold::Shared, _) | Then::Fail(_)
         ) || !self.needs.written.is_empty()
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::INodeNo;
-use parking_lot::{Mutex, RecursiveRwLock};
+use parking_lot::Mutex;
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{
     Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, Permit, Report, RequestId,
@@ -43,6 +43,14 @@ thread_local! {
 
 type Continuation = Box<dyn FnOnce(Permit) + Send>;
 
+/// Why a thread of the mount uses the mount.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Refresh,
+    /// It measures a size or locks an inode, and must change nothing.
+    Probe,
+}
+
 struct State {
     machine: polyfs_page_cache::PageCache<Continuation>,
     /// When the earliest timer fires. It stays armed, or a program that opens and closes files would start one for each.
@@ -58,10 +66,8 @@ pub(crate) struct PageCache {
     numbers: Numbers,
     invalidator: Invalidator,
     mount: OnceLock<Arc<OwnMount>>,
-    /// The threads that are refreshing a file, or locking its inode.
-    refreshers: Arc<Mutex<Vec<u32>>>,
-    /// Held shared from the decision on a reply's size until that reply is sent.
-    sending_size: RecursiveRwLock<()>,
+    /// The threads that are inside [`Self::call_mount`].
+    own_threads: Arc<Mutex<Vec<(u32, Purpose)>>>,
     write_back_zeroes: AtomicBool,
     pub(crate) barrier: Arc<Barrier>,
 }
@@ -106,8 +112,7 @@ impl PageCache {
             numbers,
             invalidator,
             mount: OnceLock::new(),
-            refreshers: Arc::default(),
-            sending_size: RecursiveRwLock::default(),
+            own_threads: Arc::default(),
             write_back_zeroes: AtomicBool::new(false),
             barrier: Arc::default(),
         })
@@ -212,8 +217,13 @@ impl PageCache {
         self.state.lock().machine.needs_inode_lock(ino, size)
     }
 
-    pub(crate) fn is_refresher(&self, tid: u32) -> bool {
-        self.refreshers.lock().contains(&tid)
+    pub(crate) fn is_own_thread(&self, tid: u32) -> bool {
+        self.purpose(tid).is_some()
+    }
+
+    fn purpose(&self, tid: u32) -> Option<Purpose> {
+        let threads = self.own_threads.lock();
+        threads.iter().find(|it| it.0 == tid).map(|it| it.1)
     }
 
     /// Calls `start` once the access may run.
@@ -251,9 +261,15 @@ impl PageCache {
         if attr.kind != FileKind::Regular {
             return reply(attr, true);
         }
-        let report = match self.is_refresher(caller.thread) {
-            true => Report::Refresh(attr.size),
-            false => report(attr.size),
+        let report = match self.purpose(caller.thread) {
+            None => report(attr.size),
+            Some(Purpose::Refresh) => Report::Refresh(attr.size),
+            // A new mtime would make the thread drop the pages, and wait for those that wait for it.
+            Some(Purpose::Probe) => {
+                let number = self.numbers.number(attr.ino);
+                self.invalidator.notifier().drop_attributes(number);
+                return reply(attr, false);
+            }
         };
         self.report(attr.ino, caller, report, move |permit| {
             attr.size = permit.size.unwrap_or(attr.size);
@@ -281,20 +297,10 @@ impl PageCache {
             })
         };
         let mut state = self.state.lock();
-        let mut actions = state.machine.handle(self.client.now(), ino, content, event);
+        let actions = state.machine.handle(self.client.now(), ino, content, event);
         let locks_inode = state.machine.poll_inode_lock(ino);
         self.arm(&mut state);
-        let has_size =
-            |action: &Action<_>| matches!(action, Action::Resume(_, Permit { size: Some(_), .. }));
-        let sending = actions
-            .iter()
-            .any(has_size)
-            .then(|| self.sending_size.read());
         drop(state);
-        for action in actions.extract_if(.., |action| has_size(action)) {
-            self.perform(ino, action);
-        }
-        drop(sending);
         if locks_inode {
             self.lock_inode(ino);
         }
@@ -310,7 +316,7 @@ impl PageCache {
                 if permit.is_outdated {
                     self.invalidator.notifier().drop_attributes(number);
                 }
-                if NESTING.get() >= NESTING_MAX && permit.size.is_none() {
+                if NESTING.get() >= NESTING_MAX {
                     return self.invalidator.run(move |_| then(permit));
                 }
                 NESTING.set(NESTING.get() + 1);
@@ -337,8 +343,6 @@ impl PageCache {
                         this.handle(ino, Event::Stalled(job));
                     });
                 }
-                // A thread that still waits for its reply would count as having run.
-                drop(this.sending_size.write());
                 preempted::wait_for(&readers);
                 if drains {
                     this.drain(kernel, ino);
@@ -349,7 +353,14 @@ impl PageCache {
                 kernel.raise_size(number, size, || this.handle(ino, Event::Raised));
             }),
             Action::Refresh => self.invalidator.run(move |kernel| {
-                this.handle(ino, Event::Refreshed(this.refresh(kernel, ino)));
+                let found = this.call_mount(kernel, ino, Purpose::Refresh, OwnMount::refresh);
+                this.handle(ino, Event::Refreshed(found));
+            }),
+            Action::Measure(size) => self.invalidator.run(move |kernel| {
+                let measure =
+                    move |mount: &OwnMount, number, path: &[u8]| mount.measure(number, path, size);
+                let found = this.call_mount(kernel, ino, Purpose::Probe, measure);
+                this.handle(ino, Event::Measured(found));
             }),
             Action::Poll if self.requests.is_upgrading() => self.handle(ino, Event::Polled),
             Action::Poll => {
@@ -369,7 +380,7 @@ impl PageCache {
     }
 
     fn drain(&self, kernel: &Notifier, ino: Ino) {
-        if let Err(error) = self.barrier.pass(kernel, &self.mount.wait().path) {
+        if let Err(error) = self.barrier.pass(kernel, self.mount.wait()) {
             tracing::info!(?ino, %error, "cannot drain the kernel's queue");
         }
     }
@@ -377,34 +388,32 @@ impl PageCache {
     fn lock_inode(self: &Arc<Self>, ino: Ino) {
         let this = Arc::clone(self);
         self.invalidator.run(move |kernel| {
-            if let Err(error) = this.call_mount(kernel, ino, OwnMount::lock_inode) {
-                polyfs_log::debug!(?ino, %error, "cannot lock a file's inode");
-            }
+            this.call_mount(kernel, ino, Purpose::Probe, OwnMount::lock_inode);
             this.handle(ino, Event::InodeUnlocked);
         });
     }
 
-    fn refresh(&self, kernel: &Notifier, ino: Ino) -> Option<u64> {
-        let size = self.call_mount(kernel, ino, OwnMount::refresh);
-        size.inspect_err(|error| polyfs_log::debug!(?ino, %error, "cannot refresh a file's size"))
-            .ok()
-    }
-
-    /// Makes system calls on a file. Their lookups do not wait for its size.
+    /// Makes system calls on a file, unless the mount cannot reach it. Their lookups do not wait for its size.
     fn call_mount<T: Send + 'static>(
         &self,
         kernel: &Notifier,
         ino: Ino,
-        calls: fn(&OwnMount, INodeNo, &[u8]) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let (mount, refreshers) = (Arc::clone(self.mount.wait()), Arc::clone(&self.refreshers));
+        purpose: Purpose,
+        calls: impl FnOnce(&OwnMount, INodeNo, &[u8]) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let (mount, threads) = (Arc::clone(self.mount.wait()), Arc::clone(&self.own_threads));
         let (number, path) = (self.numbers.number(ino), self.client.last_path(ino));
-        kernel.call_mount(REFRESH_LIMIT, move || {
+        let result = kernel.call_mount(REFRESH_LIMIT, move || {
             let tid = nix::unistd::gettid().as_raw().cast_unsigned();
-            refreshers.lock().push(tid);
+            threads.lock().push((tid, purpose));
             let result = calls(&mount, number, &path);
-            refreshers.lock().retain(|other| *other != tid);
+            threads.lock().retain(|(other, _)| *other != tid);
             result
-        })
+        });
+        result
+            .inspect_err(
+                |error| polyfs_log::debug!(?ino, %error, "cannot reach a file through the mount"),
+            )
+            .ok()
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn get(
             Report::Read,
         ),
     };
-    let is_refresh = cx.pages.is_refresher(tid);
+    let is_refresh = cx.pages.is_own_thread(tid);
     let done = move |outcome| match outcome {
         _ if export::opens_deleted(&outcome, &this.pages, ino, tid) => reply.error(Errno::ESTALE),
         Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {

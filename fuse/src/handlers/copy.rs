@@ -55,14 +55,20 @@ impl RangeCopy {
             .caller
             .keeping_set_id(privileges::is_privileged(self.caller));
         let access = Access::Allocate {
-            range,
+            range: range.clone(),
             overwrites: true,
             extends: true,
         };
         let (requests, file) = (Arc::clone(&cx.requests), (self.ino, Some(self.handle)));
-        cx.pages.begin(self.caller, file, access, |running, _| {
-            self.resume(requests, running, 0, reply);
-        });
+        let pages = Arc::clone(&cx.pages);
+        cx.pages
+            .begin(self.caller, file, access, move |running, _| {
+                // A handle may have been opened meanwhile. Later opens wait for the copy.
+                match pages.may_copy_to(self.ino, &range) {
+                    true => self.resume(requests, running, 0, reply),
+                    false => running.finish(Outcome::Failed, |_| reply.error(Errno::EOPNOTSUPP)),
+                }
+            });
     }
 
     /// The client copies in steps. The result is short only after an error, a signal or the start of an upgrade.

@@ -62,7 +62,8 @@ pub(crate) fn get(
         return reply.error(error);
     }
     let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
-    if name == b"security.capability" {
+    // The kernel asks only for the length (`cap_inode_need_killpriv`).
+    if name == b"security.capability" && size == 0 {
         cx.pages.handle(ino, Event::PrivilegesChecked);
     }
     read(cx, request, Call::GetXattr { ino, name }, size, reply);

@@ -68,8 +68,9 @@ pub(crate) fn mount(
     Ok((connection.into(), Undo(path.to_owned())))
 }
 
+/// Gives this thread a working directory of its own.
 #[expect(unsafe_code, reason = "nix has unshare(2) only with another feature")]
-fn unshare_directory() -> nix::Result<()> {
+pub(crate) fn unshare_directory() -> nix::Result<()> {
     // SAFETY: it takes no pointer.
     nix::Error::result(unsafe { libc::unshare(libc::CLONE_FS) }).map(drop)
 }

@@ -4,7 +4,6 @@
 //! root once for each reader thread. Those threads then meet, which shows that none still holds an earlier request.
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{Mode, OFlags};
 
 use crate::notify::notifier::Notifier;
+use crate::notify::refresh::OwnMount;
 use crate::protocol::capabilities::READER_THREADS;
 
 /// Opening the root can need the cluster.
@@ -49,7 +49,7 @@ pub(crate) struct Barrier {
 
 impl Barrier {
     /// Returns when a round that began after this call has ended. Only the caller that runs it gets its error.
-    pub(crate) fn pass(self: &Arc<Self>, kernel: &Notifier, root: &Path) -> io::Result<()> {
+    pub(crate) fn pass(self: &Arc<Self>, kernel: &Notifier, mount: &OwnMount) -> io::Result<()> {
         let mut round = self.round.lock();
         let number = round.number + 1;
         self.changed
@@ -63,7 +63,7 @@ impl Barrier {
             ..Round::default()
         };
         drop(round);
-        let result = self.run(kernel, number, root.to_owned());
+        let result = self.run(kernel, number, mount.clone());
         *self.round.lock() = Round {
             number,
             ..Round::default()
@@ -72,11 +72,11 @@ impl Barrier {
         result
     }
 
-    fn run(self: &Arc<Self>, kernel: &Notifier, number: u64, root: PathBuf) -> io::Result<()> {
+    fn run(self: &Arc<Self>, kernel: &Notifier, number: u64, mount: OwnMount) -> io::Result<()> {
         let this = Arc::clone(self);
-        kernel.call_mount(OPEN_LIMIT, move || this.open_and_close(number, &root))?;
+        kernel.call_mount(OPEN_LIMIT, move || this.open_and_close(number, &mount))?;
         if self.round.lock().opened < READER_THREADS {
-            return Err(io::Error::other("the mount has moved"));
+            return Err(io::Error::other("the mount is detached"));
         }
         // On a notifier's thread, so that an upgrade resumes the readers for it.
         let this = Arc::clone(self);
@@ -87,14 +87,16 @@ impl Barrier {
         })
     }
 
-    fn open_and_close(&self, number: u64, root: &Path) -> io::Result<()> {
+    fn open_and_close(&self, number: u64, mount: &OwnMount) -> io::Result<()> {
+        let root = mount.root()?;
         let mut round = self.round.lock();
         if !round.awaits(number) {
             return Ok(());
         }
         round.opener = Some(nix::unistd::gettid().as_raw().cast_unsigned());
         drop(round);
-        let open = |_| rustix::fs::open(root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let open = |_| rustix::fs::openat(&root, ".", flags, Mode::empty());
         let opened: Result<Vec<_>, _> = (0..READER_THREADS).map(open).collect();
         // The thread goes on to other work.
         let mut round = self.round.lock();

@@ -1,4 +1,4 @@
-//! System calls through the mount itself, which make the kernel reload a file's attributes or lock its inode.
+//! System calls through the mount itself, which make the kernel show or reload a file's attributes, or lock its inode.
 //!
 //! No notification lowers the kernel's size, and the kernel may ignore any reply that would. A second stat, from the kernel's
 //! cache, shows whether the first has worked.
@@ -7,10 +7,14 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use fuser::INodeNo;
+use polyfs_host::mount_table::MountTable;
 use rustix::fs::{AtFlags, Mode, OFlags, Statx, StatxFlags};
+
+use crate::mount::block::unshare_directory;
 
 /// The `struct file_handle` of a FUSE inode (`fuse_encode_fh`).
 #[repr(C)]
@@ -22,6 +26,10 @@ struct FileHandle {
 }
 
 const FILEID_INO64_GEN: i32 = 0x81;
+
+/// The descriptor of a measurement keeps the mount busy, so it ends after this time.
+const MEASURE_TIME: Duration = Duration::from_millis(2);
+const MEASURE_INTERVAL: Duration = Duration::from_micros(50);
 
 /// No file has this extended attribute. The kernel checks no permission for names in `system.`.
 pub(crate) const LOCK_XATTR: &str = "system.polyfs_inode_lock";
@@ -35,14 +43,42 @@ pub(crate) struct OwnMount {
 }
 
 impl OwnMount {
+    fn contains(&self, cached: &Statx) -> bool {
+        let device = format!("{}:{}", cached.stx_dev_major, cached.stx_dev_minor);
+        self.device.as_ref().is_none_or(|own| *own == device)
+    }
+
+    /// The root as an O_PATH descriptor, also if the mount has been moved or is covered at its first mount point. No
+    /// descriptor is kept, because it would delay unmounting.
+    pub(crate) fn root(&self) -> io::Result<OwnedFd> {
+        let open = |path: &Path| {
+            let root =
+                rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+            let cached = stat(&root, AtFlags::STATX_DONT_SYNC).ok()?;
+            self.contains(&cached).then_some(root)
+        };
+        if let Some(root) = open(&self.path) {
+            return Ok(root);
+        }
+        let table = MountTable::read()?;
+        let mut own = (table.entries().iter())
+            .filter(|it| self.device.as_ref() == Some(&it.device) && it.root == Path::new("/"));
+        own.find_map(|it| open(&it.point))
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
     /// Without CAP_DAC_READ_SEARCH, the file must still be at the relative `path`.
-    fn open(&self, number: INodeNo, path: &[u8]) -> rustix::io::Result<OwnedFd> {
-        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = rustix::fs::open(&self.path, flags, Mode::empty())?;
-        open_by_handle(&root, number).or_else(|_| {
+    fn open(&self, number: INodeNo, path: &[u8]) -> io::Result<OwnedFd> {
+        let root = self.root()?;
+        let file = open_by_handle(&root, number).or_else(|_| {
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             rustix::fs::openat(&root, OsStr::from_bytes(path), flags, Mode::empty())
-        })
+        })?;
+        let cached = stat(&file, AtFlags::STATX_DONT_SYNC)?;
+        let is_same = cached.stx_ino == number.0 && self.contains(&cached);
+        is_same
+            .then_some(file)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Makes the kernel send a REMOVEXATTR of [`LOCK_XATTR`], during which it holds the inode's lock (`vfs_removexattr`).
@@ -60,12 +96,18 @@ impl OwnMount {
     pub(crate) fn refresh(&self, number: INodeNo, path: &[u8]) -> io::Result<u64> {
         let file = self.open(number, path)?;
         stat(&file, AtFlags::STATX_FORCE_SYNC)?;
-        let cached = stat(&file, AtFlags::STATX_DONT_SYNC)?;
-        let device = format!("{}:{}", cached.stx_dev_major, cached.stx_dev_minor);
-        if cached.stx_ino == number.0 && self.device == Some(device) {
-            Ok(cached.stx_size)
-        } else {
-            Err(io::ErrorKind::NotFound.into())
+        Ok(stat(&file, AtFlags::STATX_DONT_SYNC)?.stx_size)
+    }
+
+    /// Returns the kernel's size as soon as it is `expected`, or after [`MEASURE_TIME`].
+    pub(crate) fn measure(&self, number: INodeNo, path: &[u8], expected: u64) -> io::Result<u64> {
+        let (file, started) = (self.open(number, path)?, Instant::now());
+        loop {
+            let size = stat(&file, AtFlags::STATX_DONT_SYNC)?.stx_size;
+            if size == expected || started.elapsed() >= MEASURE_TIME {
+                return Ok(size);
+            }
+            std::thread::sleep(MEASURE_INTERVAL);
         }
     }
 }
@@ -76,17 +118,22 @@ fn stat(file: &OwnedFd, flags: AtFlags) -> rustix::io::Result<Statx> {
 }
 
 #[expect(unsafe_code, reason = "open_by_handle_at(2) has no safe wrapper")]
-fn open_by_handle(root: &OwnedFd, number: INodeNo) -> nix::Result<OwnedFd> {
+fn open_by_handle(root: &OwnedFd, number: INodeNo) -> io::Result<OwnedFd> {
     let half = |shift: u32| u32::try_from(number.0 >> shift & 0xffff_ffff).expect("it is masked");
     let handle = FileHandle {
         bytes: 12,
         kind: FILEID_INO64_GEN,
         words: [half(32), half(0), 0],
     };
-    let (root, flags) = (root.as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
+    // The call refuses an O_PATH descriptor, and opening the root would cost two requests.
+    unshare_directory()?;
+    nix::unistd::fchdir(root)?;
+    let (root, flags) = (libc::AT_FDCWD, libc::O_PATH | libc::O_CLOEXEC);
     // SAFETY: the kernel only reads `handle`, which is as long as it says.
     let fd = unsafe { libc::syscall(libc::SYS_open_by_handle_at, root, &raw const handle, flags) };
-    let fd = RawFd::try_from(nix::errno::Errno::result(fd)?).expect("it is a descriptor");
+    let fd = nix::errno::Errno::result(fd);
+    nix::unistd::chdir("/")?;
+    let fd = RawFd::try_from(fd?).expect("it is a descriptor");
     // SAFETY: the descriptor is new, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }

@@ -8,7 +8,9 @@ The tests in KERNEL_LIMITS run only by name: they fail on FUSE, and show whether
 
 import contextlib
 import ctypes
+import errno
 import fcntl
+import itertools
 import mmap
 import multiprocessing
 import os
@@ -207,6 +209,32 @@ def failed_aio_write(local: Path, remote: Path) -> None:
         assert os.pread(there, len(added), 0) == added, f"file {number} lost the other mount's bytes"
 
 
+def write_at_outdated_end(local: Path, remote: Path) -> None:
+    """An append replaces nothing. A plain write that looks like one fails once at most, and is not cut short."""
+    theirs, own = b"b" * 3 * PAGE, b"c" * 2 * PAGE
+
+    def grown(name: str, size: int, flags: int) -> tuple[int, Path]:
+        path = local.with_suffix(f".{name}-{size}-{flags}")
+        os.close(create(path, b"a" * size))
+        fd = os.open(path, flags)
+        os.pwrite(os.open(remote.with_name(path.name), os.O_WRONLY), theirs, size)
+        return fd, path
+
+    for flags, size in itertools.product((os.O_WRONLY, os.O_RDWR), (100, PAGE)):
+        fd, path = grown("append", size, flags)
+        assert os.pwritev(fd, [own], 0, os.RWF_APPEND) == len(own)
+        assert path.read_bytes() == b"a" * size + theirs + own, f"{path.name}: the append replaced bytes"
+        for offset in (size - 50, size):
+            fd, path = grown(f"write{offset}", size, flags)
+            # Python would repeat the call.
+            arguments = (fd, own, ctypes.c_size_t(len(own)), ctypes.c_long(offset))
+            written = LIBC.pwrite(*arguments)
+            if written < 0 and ctypes.get_errno() == errno.EINTR and offset == size and "--hidden" in sys.argv:
+                written = LIBC.pwrite(*arguments)
+            assert written == len(own), f"{path.name}: the write returned {written}"
+            assert path.read_bytes()[offset : offset + len(own)] == own
+
+
 def write_without_append(local: Path, _remote: Path) -> None:
     """musl's pwrite(3) passes RWF_NOAPPEND, which needs Linux 6.9."""
     fd = create(local, b"----body", os.O_APPEND)
@@ -262,6 +290,7 @@ TESTS: list[Test] = [
     read_emptied_log,
     append_by_fcntl,
     failed_aio_write,
+    write_at_outdated_end,
 ]
 NEED_VISIBLE_CALLERS: list[Test] = [append_by_write_flag]
 if [int(part) for part in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 9]:

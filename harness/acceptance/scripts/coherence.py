@@ -32,6 +32,7 @@ WINDOW = 1 << 15
 IDLE_SECONDS = 13
 MS_SYNC = 4
 MNT_DETACH = 2
+MS_BIND, MS_PRIVATE = 1 << 12, 1 << 18
 SYS_OPEN_TREE, SYS_MOUNT_SETATTR = 428, 442
 AT_FDCWD, AT_EMPTY_PATH, OPEN_TREE_CLONE, MOUNT_ATTR_IDMAP = -100, 0x1000, 1, 0x100000
 IOCB_CMD_PWRITE = 1
@@ -378,6 +379,27 @@ def growth_reaches_an_idle_file(a: Path, b: Path) -> None:
     assert os.pread(copy, 1, 0) == b"b"
 
 
+def size_shrinks_on_a_moved_mount(local: Path, remote: Path) -> None:
+    """The mount lowers the kernel's size by calls through itself, so it must find its new place."""
+    if os.geteuid():
+        raise unittest.SkipTest("needs root")
+    local.write_bytes(b"a" * 9000)
+    fd, point = os.open(local, os.O_RDONLY), bytes(local.parent)
+    with tempfile.TemporaryDirectory() as other:
+        assert LIBC.mount(point, other.encode(), None, ctypes.c_ulong(MS_BIND), None) == 0
+        assert LIBC.mount(None, other.encode(), None, ctypes.c_ulong(MS_PRIVATE), None) == 0
+        assert LIBC.mount(b"cover", point, b"tmpfs", ctypes.c_ulong(0), None) == 0
+        try:
+            os.truncate(remote, 10)
+            # A lock gives the kernel no attributes, and this stat sends no request.
+            fcntl.flock(fd, fcntl.LOCK_SH)
+            cached = subprocess.check_output(["stat", "--cached=always", "-c%s", "-"], stdin=fd)
+            assert int(cached) == 10, f"the kernel's size is {int(cached)}"
+        finally:
+            LIBC.umount2(point, MNT_DETACH)
+            LIBC.umount2(other.encode(), MNT_DETACH)
+
+
 def locked_appends_through_the_cache(a: Path, b: Path) -> None:
     """Both kinds of append use the kernel's size, which a lock corrects in either direction."""
     here, there = os.open(a, os.O_RDWR | os.O_CREAT), os.open(b, os.O_RDWR)
@@ -596,6 +618,7 @@ TESTS = [
     store_before_remote_growth,
     load_from_remote_growth,
     growth_reaches_an_idle_file,
+    size_shrinks_on_a_moved_mount,
     locked_appends_through_the_cache,
     store_after_opening_under_a_shared_lease,
     queued_write_back_precedes_remote_write,

@@ -5,14 +5,13 @@ use core::ops::Range;
 
 use polyfs_schema::planted;
 
-use super::{Context, Inode, rules};
+use super::{Context, Discard, Inode, rules};
 use crate::accesses::Entry;
-use crate::mask::{Condition, Mask};
+use crate::mask::Mask;
 use crate::pages::Job;
 use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
 use crate::purge::SLOT_TIME;
-use crate::ranges::intersection;
-use crate::size::Effect;
+use crate::size::Hold;
 use crate::stale::stale_bytes;
 use crate::waiter::{Lock, Needs, Then, Waiter};
 
@@ -31,11 +30,10 @@ impl<T> Inode<T> {
         } else if let Access::WriteBack(range) = &access
             && cx.write_back_zeroes
         {
-            self.was_end_zeroed |= !self.pages.around(range.end).is_empty();
-            self.pages.on_writing_back(range);
+            self.on_zeroing_write_back(range);
         } else if access.is_change() {
             self.failed_writes.on_change(caller, &access);
-            self.size.confirm_by_change(caller);
+            self.size.on_change(caller);
         }
         let is_at_end = match &access {
             Access::Write {
@@ -46,7 +44,7 @@ impl<T> Inode<T> {
                 if !is_direct {
                     self.pages.on_overwritten(range);
                 }
-                self.are_privileges_checked = false;
+                self.privileges_checked = None;
                 *is_append || self.may_append_at(range.start)
             }
             Access::Allocate { .. } | Access::Truncate(_) => {
@@ -135,39 +133,25 @@ impl<T> Inode<T> {
                 self.drop_zeroed_page(cx, range.end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
-                let (size, end) = (self.file_size(), &mut self.outdated_end);
-                let mut stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
-                stale.extend(self.beyond_end.take());
+                let size = self.file_size();
+                let mut stale = stale_bytes(&mut self.pages, size, entry.caller, change);
+                permit.exposed = self.add_zeroed_bytes(cx, change, &mut stale);
                 permit.may_append = entry.is_at_end && !planted!("append_flag_unsuspected");
-                permit.exposed = self.exposed_bytes(cx, change);
-                stale.extend(permit.exposed.clone().map(|range| Mask {
+                if let Access::Allocate {
                     range,
-                    condition: Condition::Zeroed,
-                }));
+                    overwrites: true,
+                    extends: true,
+                } = change
+                    && !self.can_dirty()
+                    && self.discards_others(range)
+                {
+                    self.discard = Discard::Running;
+                }
                 entry.repair = self.repair(cx, change, stale);
             }
         }
         self.accesses.start(entry);
         cx.out.push(Action::Resume(token, permit));
-    }
-
-    /// See [`Permit::exposed`].
-    fn exposed_bytes(&self, cx: &Context<'_, T>, change: &Access) -> Option<Range<u64>> {
-        let Access::Write {
-            range,
-            is_direct: false,
-            ..
-        } = change
-        else {
-            return None;
-        };
-        let kernel = self.assumed_size();
-        let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
-        let may_be_dirty = || self.can_dirty() && self.pages.may_be_valid(&bytes);
-        let is_exposed = !bytes.is_empty()
-            && (self.was_end_zeroed(cx.now) || (cx.write_back_zeroes && may_be_dirty()))
-            && !planted!("extension_exposed_to_write_back");
-        is_exposed.then_some(bytes)
     }
 
     /// Adds what must happen before the kernel receives `bytes` of the pages in `range`.
@@ -178,39 +162,23 @@ impl<T> Inode<T> {
         bytes: u64,
         needs: &mut Needs,
     ) {
-        let (end, low) = (range.start + bytes, self.size.settled().low);
-        // The kernel would zero the bytes beyond its size, or omit them from a write-back.
-        if bytes > 0 && end > low {
-            (needs.size, self.outdated_end) = (Some(self.file_size()), Some(low));
-        }
-        // A local write raises that size only when it returns, and a write-back until then would zero its bytes.
-        if bytes > 0 && end > self.size.visible() && cx.write_back_zeroes && self.can_dirty() {
-            let writes = self.waiters.iter().map(Waiter::extends_to);
-            needs.has_own_growth = end <= writes.fold(low, u64::max);
-            needs.size = Some(if needs.has_own_growth {
-                end
-            } else {
-                self.file_size()
-            });
-        }
-        if needs.has_own_growth {
-            let job = Job {
-                awaits_readers: true,
-                ..Job::default()
-            };
-            needs.jobs.extend(self.start_repair(cx, job));
+        let end = range.start + bytes;
+        if bytes > 0 {
+            // The kernel would zero the bytes beyond its size, or omit them from a write-back.
+            needs.size = self.lagging().filter(|_| end > self.size.settled().low);
+            self.guard_fill(cx, end, needs);
         }
         // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
         needs.lowering = end < range.end && self.is_too_large() && !self.size.is_lowering();
         needs.is_short = end < range.end;
     }
 
-    /// Records a write that may be an append.
-    fn note_append(
+    /// Records what a write means for appends.
+    fn note_write(
         &mut self,
         cx: &Context<'_, T>,
         entry: &Entry,
-        is_done: bool,
+        outcome: Outcome,
         needs: &mut Needs,
     ) {
         let Access::Write {
@@ -221,9 +189,18 @@ impl<T> Inode<T> {
         else {
             return;
         };
+        // Otherwise its repetition, or its next request, would start at an outdated end too and look like an append.
+        let low = self.size.settled().low;
+        let is_outdated = low < self.foreign_size && (entry.is_at_end || low <= range.end);
+        needs.size = self.lagging().filter(|_| is_outdated);
+        needs.is_write = true;
         // The kernel's size lags for as long as its appends land elsewhere.
         self.is_unannounced |= *is_append && range.end != self.file_size();
-        needs.append_end = (*is_append && is_done).then_some(range.end);
+        let is_done = matches!(outcome, Outcome::Done(_));
+        needs.append_end = match outcome {
+            Outcome::Postponed => entry.is_at_end.then_some(range.start),
+            _ => (*is_append && is_done).then_some(range.end),
+        };
         if entry.is_at_end && is_done {
             let (thread, request_bytes) = (entry.caller.thread, cx.config.request_bytes);
             (self.appends).on_written(cx.now, thread, range, *is_direct, request_bytes);
@@ -238,10 +215,10 @@ impl<T> Inode<T> {
         token: T,
     ) {
         let entry = self.accesses.finish(id);
-        let (caller, size) = (entry.caller, self.file_size());
+        let (mut caller, size) = (entry.caller, self.file_size());
         let bytes = match outcome {
             Outcome::Done(bytes) => Some(bytes),
-            Outcome::Failed | Outcome::Opened(_) => None,
+            Outcome::Failed | Outcome::Postponed | Outcome::Opened(_) => None,
         };
         let repair = entry.repair;
         let mut needs = Needs {
@@ -249,7 +226,7 @@ impl<T> Inode<T> {
             lock: Lock::of(&entry.access),
             ..Needs::default()
         };
-        self.note_append(cx, &entry, bytes.is_some(), &mut needs);
+        self.note_write(cx, &entry, outcome, &mut needs);
         let then = match &entry.access {
             Access::Fill(range) => {
                 if let Some(bytes) = bytes {
@@ -273,7 +250,7 @@ impl<T> Inode<T> {
                     needs.jobs.extend(self.repair(cx, &entry.access, stale));
                 }
                 let end = bytes.map_or(0, |bytes| range.start + bytes);
-                Then::Apply(Effect::GuardedExtend, end)
+                Then::Extend(Hold::Guarded, end)
             }
             Access::Write {
                 range, is_append, ..
@@ -289,20 +266,23 @@ impl<T> Inode<T> {
                     || self.waiters.iter().any(is_failing);
                 let is_misplaced = *is_append && range.end < size;
                 let must_raise = (may_roll_back || is_misplaced) && self.size.visible() < size;
-                needs.size = must_raise.then_some(size);
+                needs.size = needs.size.or(must_raise.then_some(size));
                 if !cx.may_delay_write {
                     (needs.jobs, needs.size) = (Vec::new(), None);
                 }
                 bytes.map_or(Then::Fail(range.start), |bytes| match is_append {
-                    true => Then::Apply(Effect::Extend, range.start + bytes),
-                    false => Then::Apply(Effect::SharedExtend, range.start + bytes),
+                    true => Then::Extend(Hold::Exclusive, range.start + bytes),
+                    false => Then::Extend(Hold::Shared, range.start + bytes),
                 })
             }
             Access::Allocate { range, extends, .. } => {
+                if self.discard == Discard::Running {
+                    self.discard = Discard::Answered;
+                }
                 needs.size = self.lagging_behind_reads();
                 let end = bytes.filter(|bytes| *extends && *bytes > 0);
                 end.map_or(Then::Nothing, |bytes| {
-                    Then::Apply(Effect::GuardedExtend, range.start + bytes)
+                    Then::Extend(Hold::Guarded, range.start + bytes)
                 })
             }
             Access::Truncate(new) => {
@@ -311,9 +291,12 @@ impl<T> Inode<T> {
                 needs.truncates = bytes.is_some();
                 needs.size = bytes.and(self.lagging_behind_reads());
                 match outcome {
-                    Outcome::Done(_) => Then::Set(Effect::Set, *new),
-                    Outcome::Opened(handle) => Then::Apply(Effect::SetOnOpen(handle), 0),
-                    Outcome::Failed => Then::Nothing,
+                    Outcome::Done(_) => Then::Set(*new),
+                    Outcome::Opened(handle) => {
+                        caller.handle = Some(handle);
+                        Then::Open(0)
+                    }
+                    Outcome::Failed | Outcome::Postponed => Then::Nothing,
                 }
             }
         };

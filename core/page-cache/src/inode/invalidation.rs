@@ -6,13 +6,11 @@ use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{Context, Inode};
-use crate::mask::{Condition, Mask};
+use crate::mask::Mask;
 use crate::pages::Job;
 use crate::port::{Access, Action, Content, JobId};
 use crate::purge::{Progress, Step};
 use crate::ranges::{ALL, Ranges, overlap};
-use crate::size::Effect;
-use crate::waiter::Then;
 
 impl<T> Inode<T> {
     /// Drops the pages if the content has changed elsewhere.
@@ -24,7 +22,6 @@ impl<T> Inode<T> {
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
             if is_foreign && before.size != content.size {
                 (self.is_unannounced, self.foreign_size) = (true, content.size);
-                self.await_setters(cx);
                 for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
                     waiter.needs.size = Some(content.size);
                 }
@@ -37,17 +34,6 @@ impl<T> Inode<T> {
             }
         }
         self.content = Some(content);
-    }
-
-    /// A thread that wakes up late from a SETATTR would undo a raise or a refresh.
-    fn await_setters(&mut self, cx: &mut Context<'_, T>) {
-        let job = Job {
-            threads: self.size.setters(),
-            ..Job::default()
-        };
-        if !job.threads.is_empty() {
-            self.pages.start(job, self.file_size(), &mut cx.out);
-        }
     }
 
     pub(super) fn drop_all(&mut self, cx: &mut Context<'_, T>) {
@@ -66,42 +52,6 @@ impl<T> Inode<T> {
         let size = self.file_size();
         (!job.ranges.is_empty() || job.tail.is_some() || job.awaits_readers)
             .then(|| self.pages.start(job, size, &mut cx.out))
-    }
-
-    /// Drops the page with bytes beyond the kernel's size, once a raise can follow. Earlier, it would only be read again.
-    pub(super) fn drop_beyond_end(&mut self, cx: &mut Context<'_, T>) {
-        if self.beyond_end.is_some() && self.may_grow(cx.now) {
-            let masks = Vec::from_iter(self.beyond_end.take());
-            let job = Job {
-                ranges: self.pages.cached(&self.pages.covering(&masks[0].range)),
-                masks,
-                awaits_readers: true,
-                ..Job::default()
-            };
-            self.start_repair(cx, job);
-        }
-    }
-
-    /// A write-back ends at the kernel's size. If the file is longer, it has zeroed the other bytes of that page.
-    pub(super) fn drop_zeroed_page(&mut self, cx: &mut Context<'_, T>, end: u64) {
-        let range = end..self.file_size().min(self.pages.round_up(end));
-        if !cx.write_back_zeroes || range.is_empty() || !self.pages.is_kept(&range) {
-            return;
-        }
-        let job = Job {
-            ranges: Ranges::of(self.pages.around(end)),
-            masks: alloc::vec![Mask {
-                range,
-                condition: Condition::Zeroed,
-            }],
-            ..Job::default()
-        };
-        let job = self.start_repair(cx, job);
-        for waiter in &mut self.waiters {
-            if matches!(waiter.then, Then::Apply(Effect::GuardedExtend, _)) {
-                waiter.needs.jobs.extend(job);
-            }
-        }
     }
 
     /// Drops the pages whose `stale` bytes a change has made wrong.
@@ -172,8 +122,7 @@ impl<T> Inode<T> {
     pub(super) fn on_repaired(&mut self, job: JobId, is_complete: bool) {
         self.accesses.on_repaired(job);
         for waiter in &mut self.waiters {
-            let may_lock_tail = matches!(waiter.then, Then::Apply(Effect::GuardedExtend, _));
-            if is_complete || may_lock_tail {
+            if is_complete || waiter.is_guarded() {
                 waiter.needs.jobs.retain(|own| *own != job);
             }
         }
@@ -209,17 +158,19 @@ impl<T> Inode<T> {
         {
             return;
         }
-        let mut ranges = self.pages.cached(&ALL);
+        let mut ranges = self.pages.unpurged();
         let mut unlocked = Ranges::of(ALL);
         for locked in self.accesses.locked_pages() {
             ranges.remove(locked);
             unlocked.remove(locked);
         }
+        // A truncation releases the write-back that it holds when it sets the size.
+        let awaits_size = self.may_have_copies(cx) && self.size.watch.is_waiting();
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
             is_writing_back: self.accesses.is_writing_back(&ALL),
-            is_truncating: self.accesses.is_truncating(),
+            is_truncating: self.accesses.is_truncating() || awaits_size,
             may_have_copies: self.may_have_copies(cx),
             is_empty: ranges.is_empty(),
         };
@@ -232,6 +183,7 @@ impl<T> Inode<T> {
             ..Job::default()
         };
         let mut job = match step {
+            Step::Wait if awaits_size => return self.measure(cx),
             Step::Wait => return,
             Step::Finish(requests) => {
                 let is_empty = progress.is_empty && !progress.is_filling;
@@ -240,7 +192,6 @@ impl<T> Inode<T> {
             Step::DropAll => drop(unlocked),
             Step::DropAdded => drop(ranges.clone()),
             Step::Drain => Job {
-                threads: self.size.setters(),
                 drains: true,
                 ..Job::default()
             },

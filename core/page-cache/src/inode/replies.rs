@@ -3,12 +3,10 @@
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use super::{Context, Inode};
+use super::{Context, Discard, Inode};
 use crate::inode_lock::FILL_TIME;
-use crate::mask::{Condition, Mask};
-use crate::pages::Job;
-use crate::port::{Access, Action, Caller, Permit, Report};
-use crate::size::Effect;
+use crate::port::{Access, Action, Caller, Content, Permit, Report};
+use crate::size::Hold;
 use crate::waiter::{Lock, Needs, Then, Waiter};
 
 /// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
@@ -22,9 +20,16 @@ impl<T> Inode<T> {
         report: Report,
         token: T,
     ) {
-        self.size.confirm_by_caller(cx.now, caller);
-        self.failed_writes.on_report(caller, report);
+        self.size.on_call(cx.now, caller);
+        self.failed_writes.on_call_by(caller);
         self.appends.on_call_by(caller);
+        if matches!(
+            report,
+            Report::Set(_) | Report::End(_) | Report::InodeLocked
+        ) {
+            self.on_inode_locked();
+            self.failed_writes.clear();
+        }
         let (mut needs, then) = match report {
             Report::Set(size) => {
                 // If this reply extended the file, the kernel would zero pages that are read right after it.
@@ -35,13 +40,13 @@ impl<T> Inode<T> {
                     keeps_size: caller.handle.is_some(),
                     ..Needs::default()
                 };
-                (needs, Then::Set(Effect::Set, size))
+                (needs, Then::Set(size))
             }
             Report::Created(size) => {
-                let effect = caller.handle.map_or(Effect::Set, Effect::SetOnOpen);
-                (Needs::default(), Then::Set(effect, size))
+                let size = self.content.map_or(size, |content| content.size);
+                (Needs::default(), Then::Open(size))
             }
-            Report::Refresh(size) => return self.answer_refresh(cx, caller, size, token),
+            Report::Refresh(size) => return self.answer_refresh(cx, size, token),
             Report::Stat(size) => (self.needs(self.size.visible()), Then::Report(size)),
             Report::Read(size) | Report::End(size) | Report::Entry(size) => {
                 if caller.handle.is_some() {
@@ -51,13 +56,13 @@ impl<T> Inode<T> {
                 (self.needs(low), Then::Report(size))
             }
             Report::Opened | Report::Locked => {
-                self.outdated_end.take_if(|_| report == Report::Locked);
+                if report == Report::Locked {
+                    self.last_page.on_lock_granted();
+                }
                 (self.needs(self.size.settled().low), Then::Nothing)
             }
             Report::InodeLocked => {
                 self.lock.on_locked();
-                self.size.confirm_by_lock();
-                self.appends.on_returned();
                 let needs = Needs {
                     size: self.lagging(),
                     ..Needs::default()
@@ -70,6 +75,8 @@ impl<T> Inode<T> {
             Report::Read(_) => Lock::MaybeHeld,
             _ => Lock::NotHeld,
         };
+        needs.awaits_copy =
+            matches!(report, Report::Opened | Report::Created(_)) && self.can_dirty();
         // The mount's own call can come between a truncation and its check of privileges.
         if needs.lock == Lock::Held && report != Report::InodeLocked {
             self.on_other_call();
@@ -114,7 +121,7 @@ impl<T> Inode<T> {
         let mut index = 0;
         while index < self.waiters.len() {
             self.forgo_raise(cx.now, index);
-            if !self.is_ready(index) || self.awaits_truncation(cx, index) {
+            if !self.is_ready(index) || self.awaits_lowering(cx, index) {
                 index += 1;
                 continue;
             }
@@ -138,6 +145,9 @@ impl<T> Inode<T> {
         let waiter = &self.waiters[index];
         let must_go = match waiter.then {
             Then::Fill(..) => (is_blocked || is_locked_out) && self.own_growth(waiter).is_none(),
+            Then::Extend(Hold::Guarded, _) => {
+                is_blocked && waiter.needs.is_write && waiter.needs.jobs.is_empty()
+            }
             _ => is_blocked && waiter.sets() && !waiter.needs.follows_growth,
         };
         let forgoes = must_go || self.file_size() == 0;
@@ -147,7 +157,7 @@ impl<T> Inode<T> {
             self.is_unannounced = true;
             // A larger size would make the kernel zero the cached bytes that it adds.
             if must_go && waiter.needs.keeps_size && kernel.low == kernel.high {
-                waiter.then = Then::Apply(Effect::Set, kernel.low);
+                waiter.then = Then::Keep(kernel.low);
             }
         }
     }
@@ -157,29 +167,21 @@ impl<T> Inode<T> {
         let written = &waiter.needs.written;
         waiter.needs.are_met()
             && (written.is_empty() || !self.accesses.is_writing_back(written))
+            && !(waiter.needs.awaits_copy && self.discard != Discard::None)
             // A late raise would undo a truncation.
             && !(waiter.sets() && self.size.is_raising())
     }
 
-    /// The kernel pads a short read with zeros until a local truncation has lowered its size. That happens when the
-    /// truncating thread has its reply, and has run.
-    fn awaits_truncation(&mut self, cx: &mut Context<'_, T>, index: usize) -> bool {
+    /// The kernel pads a short read with zeros until a truncation or a refresh has lowered its size.
+    fn awaits_lowering(&mut self, cx: &mut Context<'_, T>, index: usize) -> bool {
         if !self.waiters[index].needs.is_short || planted!("fill_before_truncation") {
             return false;
         }
-        if self.waiters[..index].iter().any(|it| it.needs.truncates) {
+        if self.size.watch.awaits_lowering() {
+            self.measure(cx);
             return true;
         }
-        let job = Job {
-            threads: self.size.truncaters(),
-            ..Job::default()
-        };
-        let (size, needs) = (self.file_size(), &mut self.waiters[index].needs);
-        needs.is_short = false;
-        if !job.threads.is_empty() {
-            needs.jobs.push(self.pages.start(job, size, &mut cx.out));
-        }
-        !needs.jobs.is_empty()
+        self.waiters[..index].iter().any(|it| it.needs.truncates)
     }
 
     /// Records what a reply does to the kernel.
@@ -188,7 +190,7 @@ impl<T> Inode<T> {
         let content = self.content.filter(|_| self.is_open());
         match (then, content) {
             (Then::Nothing, _) => {}
-            (Then::Report(size) | Then::Set(_, size), None) => self.size.include(size),
+            (Then::Report(size) | Then::Set(size), None) => self.size.include(size),
             (Then::Report(size), Some(content)) => {
                 permit.is_outdated = size != content.size;
                 if !permit.is_outdated {
@@ -200,16 +202,19 @@ impl<T> Inode<T> {
                             || !self.handles.values().any(|mode| mode.writes_directly));
                 }
             }
-            (Then::Set(effect, _), Some(content)) => {
-                self.size.apply(now, caller.thread, effect, content.size);
-                permit.size = Some(content.size);
+            (Then::Set(_), Some(Content { size, .. })) | (Then::Keep(size), _) => {
+                self.size.set(now, caller.thread, size);
+                permit.size = Some(size);
             }
-            (Then::Apply(effect, size), _) => {
+            (Then::Open(size), _) => {
+                self.size.open(now, caller, size);
+                permit.size = Some(size);
+            }
+            (Then::Extend(hold, end), _) => {
                 self.failed_writes
                     .on_succeeded(now, caller, self.size.visible());
-                self.size.apply(now, caller.thread, effect, size);
-                permit.size = effect.sets().then_some(size);
-                if effect == Effect::GuardedExtend {
+                self.size.extend(caller.thread, hold, end);
+                if hold == Hold::Guarded {
                     permit.was_end_zeroed = self.was_end_zeroed(now);
                     self.forget_zeroed_end();
                 }
@@ -221,15 +226,8 @@ impl<T> Inode<T> {
                         // `fuse_short_read`
                         self.size.may_fall_to(range.start + bytes);
                     }
-                    // The kernel reads no page beyond its size. So a read that passes this page shows that `low` is too
-                    // low, as it is after an upgrade, and zeros in those bytes would be a program's.
-                    let (low, end) = (self.size.settled().low, range.start + bytes);
-                    let is_last_page = low < end && end <= self.pages.round_up(low);
-                    if is_last_page && bytes > 0 && !self.may_grow(now) {
-                        self.beyond_end = Some(Mask {
-                            range: low..end,
-                            condition: Condition::Zeroed,
-                        });
+                    if bytes > 0 {
+                        self.on_filled_to(now, range.start + bytes);
                     }
                     self.pages.on_filled(caller.thread, range);
                 }

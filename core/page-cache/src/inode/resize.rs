@@ -5,10 +5,9 @@ use core::time::Duration;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use super::{Context, Inode};
+use super::{Context, Discard, Inode};
 use crate::inode_lock::{FILL_TIME, SEEK_TIME, WAIT_MAX};
-use crate::pages::Job;
-use crate::port::{Access, Action, Caller, Permit};
+use crate::port::{Access, Action, Permit};
 use crate::waiter::{Lock, Then, Waiter};
 
 impl<T> Inode<T> {
@@ -51,6 +50,22 @@ impl<T> Inode<T> {
         }
     }
 
+    /// Takes the inode's lock if only that can show that a reply has taken effect.
+    pub(super) fn request_proof(&mut self) {
+        let hides_lowering = self.size.may_rise_above(self.file_size())
+            && self.is_too_large()
+            && !self.size.is_refreshing();
+        let delays_open =
+            self.discard == Discard::Answered && self.waiters.iter().any(|it| it.needs.awaits_copy);
+        if hides_lowering || delays_open {
+            self.lock.request();
+        }
+    }
+
+    pub(super) fn measure(&mut self, cx: &mut Context<'_, T>) {
+        cx.out.extend(self.size.watch.start().map(Action::Measure));
+    }
+
     fn raise(&mut self, cx: &mut Context<'_, T>, size: u64) {
         self.accesses.on_raise(self.size.settled().low);
         self.size.start_raise(size);
@@ -69,9 +84,10 @@ impl<T> Inode<T> {
         self.pages.is_repairing(&(self.size.visible()..size))
     }
 
-    /// Whether a raise to `size` could give a buffered write bytes of the file to zero, or make an append look like an overwrite.
+    /// Whether a raise to `size` could be undone by a reply in flight, give a buffered write bytes of the file to zero, or
+    /// make an append look like an overwrite.
     pub(crate) fn needs_lock(&self, size: u64) -> bool {
-        !self.writers.is_empty() && self.size.settled().low < size
+        (self.size.is_being_set() || !self.writers.is_empty()) && self.size.settled().low < size
     }
 
     pub(crate) fn poll_lock(&mut self) -> bool {
@@ -129,7 +145,8 @@ impl<T> Inode<T> {
 
     /// The same if the kernel may have or get bytes beyond its size: when it extends a file, it zeroes them.
     pub(super) fn lagging_behind_reads(&self) -> Option<u64> {
-        let is_read = self.beyond_end.is_some() || self.accesses.locked_pages().next().is_some();
+        let is_read =
+            self.last_page.reaches_beyond_end() || self.accesses.locked_pages().next().is_some();
         let is_foreign = self.size.settled().low < self.foreign_size;
         self.lagging().filter(|_| is_read || is_foreign)
     }
@@ -151,33 +168,19 @@ impl<T> Inode<T> {
         }
     }
 
-    pub(super) fn answer_refresh(
-        &mut self,
-        cx: &mut Context<'_, T>,
-        caller: Caller,
-        size: u64,
-        token: T,
-    ) {
+    pub(super) fn answer_refresh(&mut self, cx: &mut Context<'_, T>, size: u64, token: T) {
         let size = self.content.map_or(size, |content| content.size);
         self.permissions = self.content.map(|content| content.permissions);
-        // The kernel truncates its cache without the inode's lock, so a write may have copied its bytes by then.
-        self.was_end_zeroed |=
-            self.size.settled().high > size && !planted!("truncated_request_unnoticed");
+        if self.size.settled().high > size {
+            self.last_page.on_lowered();
+        }
         let permit = Permit {
-            size: Some(self.size.lower(size)),
+            size: Some(self.size.lower(cx.now, size)),
             ..Permit::default()
         };
         cx.out.push(Action::Resume(token, permit));
-        for waiter in self.waiters.iter_mut().filter(|it| it.needs.lowering) {
-            let job = Job {
-                threads: alloc::vec![caller.thread],
-                ..Job::default()
-            };
+        for waiter in &mut self.waiters {
             waiter.needs.lowering = false;
-            waiter
-                .needs
-                .jobs
-                .push(self.pages.start(job, size, &mut cx.out));
         }
     }
 

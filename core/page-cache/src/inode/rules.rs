@@ -11,7 +11,7 @@ use polyfs_schema::time::Instant;
 use super::Inode;
 use crate::port::{Action, JobId, Permit};
 use crate::ranges::{ALL, Ranges, intersection};
-use crate::size::Effect;
+use crate::size::Hold;
 use crate::waiter::{Needs, Then};
 
 impl<T> Inode<T> {
@@ -84,9 +84,9 @@ impl<T> Inode<T> {
         );
     }
 
-    /// A purge may leave pages if there is no lease to return or it runs out of passes, but must then report that.
+    /// A purge may leave pages if there is no lease to return, but must then report that.
     fn check_purged(&self, is_empty: bool) {
-        let mut cached = self.pages.cached(&ALL);
+        let mut cached = self.pages.unpurged();
         // The pages of held reads have no content yet.
         for locked in self.accesses.locked_pages() {
             cached.remove(locked);
@@ -97,7 +97,7 @@ impl<T> Inode<T> {
         );
         if self.is_leased() {
             assert!(
-                is_empty || self.purge.is_exhausted(),
+                is_empty,
                 "rule 4: no page is cached when a lease is returned"
             );
             assert!(
@@ -117,8 +117,8 @@ pub(super) fn check_write_waits(
     may_delay_write: bool,
 ) {
     let must_wait = match then {
-        Then::Apply(Effect::GuardedExtend, _) => true,
-        Then::Apply(Effect::Extend | Effect::SharedExtend, _) => may_delay_write,
+        Then::Extend(Hold::Guarded, _) => true,
+        Then::Extend(Hold::Exclusive | Hold::Shared, _) => may_delay_write,
         _ => false,
     };
     assert!(
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "rule 2: a write waits")]
     fn a_write_that_returns_early_is_caught() {
-        let then = Then::Apply(Effect::Extend, 200);
+        let then = Then::Extend(Hold::Exclusive, 200);
         check_write_waits(Some(JobId(1)), &Needs::default(), then, true);
     }
 

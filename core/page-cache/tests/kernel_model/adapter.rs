@@ -1,7 +1,7 @@
 //! Connects the kernel's requests, the state machine and the client. Each hop takes a random time.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use polyfs_page_cache::{
@@ -35,8 +35,6 @@ const OWN_CALLER: Caller = Caller {
 
 pub(crate) struct Adapter {
     machine: RefCell<PageCache<u64>>,
-    /// The replies with a size that have yet to be sent.
-    unsent: RefCell<BTreeSet<u64>>,
     permits: RefCell<BTreeMap<u64, Permit>>,
 }
 
@@ -53,14 +51,16 @@ impl Adapter {
         machine.set_write_back_zeroes(linux >= Linux::V7_3);
         Self {
             machine: RefCell::new(machine),
-            unsent: RefCell::default(),
             permits: RefCell::default(),
         }
     }
 }
 
 impl World {
-    pub(crate) fn dispatch(&self, event: Event<u64>) {
+    pub(crate) fn dispatch(&self, mut event: Event<u64>) {
+        if let Event::Begin(_, caller, ..) | Event::Report(caller, ..) = &mut event {
+            *caller = self.seen(*caller);
+        }
         let (now, content) = (self.tasks.now(), || Some(self.client.borrow().known));
         self.trace(format_args!("  {event:?}"));
         let actions = self
@@ -70,9 +70,6 @@ impl World {
             .handle(now, INO, content, event);
         for action in actions {
             self.trace(format_args!("    -> {action:?}"));
-            if let Action::Resume(token, Permit { size: Some(_), .. }) = action {
-                self.adapter.unsent.borrow_mut().insert(token);
-            }
             self.spawn("action", async |world| world.perform(action).await);
         }
         if self.adapter.machine.borrow_mut().poll_inode_lock(INO) {
@@ -80,11 +77,19 @@ impl World {
         }
     }
 
+    /// A caller as its requests show it.
+    fn seen(&self, mut caller: Caller) -> Caller {
+        if self.hides_callers && caller != OWN_CALLER {
+            caller.thread = 0;
+        }
+        caller
+    }
+
     /// removexattr(2) through the mount itself.
     async fn lock_inode(&self) {
         if self.tasks.one_in(4) {
-            // The mount finds the file by its path.
-            self.getattr(OWN_CALLER, Report::Refresh).await;
+            // The mount finds the file by its path, and makes the kernel ignore the LOOKUP.
+            self.inode.invalidate_attributes();
         }
         self.tasks.lock(&self.inode.lock).await;
         self.mark_if(true, Mark::InodeLocked);
@@ -120,9 +125,6 @@ impl World {
                 drains,
             } => {
                 self.drop_pages(job, ranges, tail, &readers).await;
-                self.tasks
-                    .until(|| self.adapter.unsent.borrow().is_empty())
-                    .await;
                 self.await_threads(&readers).await;
                 if drains {
                     self.drain_write_backs().await;
@@ -139,6 +141,13 @@ impl World {
                 self.mark_if(self.inode.size.get() > size, Mark::RefreshIgnored);
                 Event::Refreshed(Some(self.inode.size.get()))
             }
+            Action::Measure(_) => {
+                self.mark_if(
+                    self.inode.truncated_to.get().is_some(),
+                    Mark::TruncationAwaited,
+                );
+                Event::Measured(Some(self.inode.size.get()))
+            }
             Action::Poll => {
                 self.client.borrow_mut().stat();
                 Event::Polled
@@ -151,9 +160,7 @@ impl World {
     async fn await_threads(&self, threads: &[u32]) {
         for &thread in threads {
             self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
-            self.tasks
-                .until(|| !self.mapping.is_copying(thread) && self.inode.woken.get() != thread)
-                .await;
+            self.tasks.until(|| !self.mapping.is_copying(thread)).await;
         }
     }
 
@@ -189,7 +196,6 @@ impl World {
         self.tasks
             .until(|| permits.borrow().contains_key(&token))
             .await;
-        self.adapter.unsent.borrow_mut().remove(&token);
         permits.borrow_mut().remove(&token).expect("it has arrived")
     }
 
@@ -260,7 +266,7 @@ impl World {
         let mut exposed = 0..0;
         let postpone = |permit: Permit| {
             exposed = permit.exposed.unwrap_or_default();
-            Outcome::Failed
+            Outcome::Postponed
         };
         let end = self.access(caller, access, postpone).await;
         self.mark_if(!zeroed.is_empty(), Mark::RequestZeroed);
@@ -347,7 +353,7 @@ impl World {
         }
         let (machine, now) = (&self.adapter.machine, self.tasks.now());
         // Only an ftruncate that does not shrink the file may need procfs to tell it from a rollback.
-        let is_ignored = |size| match machine.borrow().rollback(now, INO, caller, size) {
+        let is_ignored = |size| match machine.borrow().rollback(now, INO, self.seen(caller), size) {
             Rollback::Likely => is_rollback || size < self.inode.size.get(),
             Rollback::Possible | Rollback::Unlikely | Rollback::No => false,
         };

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::time::Duration;
 
 use polyfs_page_cache::{Caller, Report};
 
@@ -41,9 +42,7 @@ pub(crate) struct Inode {
     /// The handles that prevent such writes (`iocachectr`). Readers do not count, because they also stand for splice and
     /// private mappings, which fill the cache through a direct handle.
     pub(crate) caching_handles: Cell<u32>,
-    /// The thread that has a SETATTR reply and waits for a CPU, or 0.
-    pub(crate) woken: Cell<u32>,
-    /// The size in that reply, if it is a truncation's.
+    /// The size in the reply to a truncation, while its thread waits for a CPU.
     pub(crate) truncated_to: Cell<Option<u64>>,
     has_attributes: Cell<bool>,
     mtime: Cell<u64>,
@@ -115,11 +114,14 @@ impl World {
             self.inode.is_unstable.set(true);
         }
         let new = self.serve_setattr(caller, size, is_rollback).await;
-        self.inode.woken.set(caller.thread);
         self.inode.truncated_to.set(size.map(|_| new));
         self.tasks.pause().await;
+        // The thread has its reply, and waits for a CPU.
+        if self.tasks.one_in(8) {
+            let micros = self.tasks.draw(1..20_000);
+            self.tasks.sleep(Duration::from_micros(micros)).await;
+        }
         self.inode.truncated_to.set(None);
-        self.inode.woken.set(0);
         self.inode.invalidate_attributes();
         let old = self.inode.size.replace(new);
         self.trace(format_args!("t{} sets the size", caller.thread));

@@ -71,6 +71,7 @@ fn locked_writers_see_a_local_file() {
         Workload::Locked,
         &[
             Mark::AppendMisplaced,
+            Mark::ShortReadLoweredSize,
             Mark::ParallelWrites,
             Mark::RequestZeroed,
         ],
@@ -85,6 +86,7 @@ fn unlocked_writers_keep_their_stripes() {
             Mark::RequestZeroed,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
+            Mark::TruncationAwaited,
             Mark::AppendMisplaced,
         ],
     );
@@ -98,6 +100,7 @@ fn writes_beyond_the_end_zero_no_bytes_of_another_mount() {
             Mark::RequestZeroed,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
+            Mark::TruncationAwaited,
             Mark::AppendMisplaced,
         ],
     );
@@ -112,6 +115,7 @@ fn write_back_zeroes_no_bytes_that_extend_a_dirty_page() {
             Mark::ParallelWrites,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
+            Mark::TruncationAwaited,
             Mark::AppendMisplaced,
         ],
     );
@@ -125,6 +129,7 @@ fn followers_read_what_was_appended() {
             Mark::RequestZeroed,
             Mark::ShortReadLoweredSize,
             Mark::RefreshIgnored,
+            Mark::TruncationAwaited,
             Mark::PageLaundered,
             Mark::WriteBackMasked,
             Mark::WriteBackDrained,

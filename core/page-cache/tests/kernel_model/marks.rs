@@ -28,12 +28,13 @@ marks! {
     FillDuringRecall,
     ParallelWrites,
     RequestZeroed,
+    TruncationAwaited,
 }
 
 /// A race inside the kernel that spoils one unlocked read of a growing file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadRace {
-    /// A thread takes a cached page without any request, and reads the size after the page is dropped and the file has grown.
+    /// A thread that no request has named takes a cached page, and reads the size after the page is dropped and the file has grown.
     UnannouncedReader,
     /// A buffered write extends the file within a page that was dropped, and that a reader still holds.
     ExtensionOfHeldPage,

@@ -232,7 +232,7 @@ impl World {
             let end = range.end.min(page.range().end).min(self.inode.size.get());
             let exposes_padding = page.is_dropped.get() && end > size;
             self.excuse_read_if(
-                exposes_padding && !is_announced,
+                exposes_padding && (!is_announced || self.hides_callers),
                 caller.thread,
                 ReadRace::UnannouncedReader,
             );

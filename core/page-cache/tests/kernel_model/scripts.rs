@@ -318,8 +318,7 @@ fn a_write_at_an_earlier_size_is_no_append_once_that_is_raised() {
     file.size = 0;
     file.finish(1, Outcome::Done(0), "truncate");
     file.size = 50;
-    let setter = job(&file.send(Event::Tick));
-    file.send(Event::Dropped(setter));
+    file.send(Event::Tick);
     assert!(file.cache.may_append_at(INO, 0) && file.cache.poll_inode_lock(INO));
     let (thread, handle) = (2, None);
     file.send(Event::Report(
@@ -341,4 +340,149 @@ fn a_purge_does_not_wait_for_an_append_whose_thread_has_unlocked() {
     assert!(file.send(Event::Purge).is_empty());
     assert!(file.send(Event::Locking(caller(2))).is_empty());
     job(&file.send(Event::Locking(caller(1))));
+}
+
+#[test]
+fn an_old_check_of_privileges_does_not_make_a_rollback_a_truncation() {
+    let mut file = Script::open(100, write_only());
+    file.send(Event::PrivilegesChecked);
+    file.now = file.now + Duration::from_secs(1);
+    let guess = file.cache.rollback(file.now, INO, caller(0), 100);
+    assert_eq!(guess, Rollback::Possible);
+}
+
+#[test]
+fn no_rollback_follows_another_holder_of_the_inodes_lock() {
+    let mut file = Script::open(100, write_only());
+    file.begin(1, write(100..200, true));
+    file.finish(1, Outcome::Failed, "write");
+    file.send(Event::Synced);
+    let guess = file.cache.rollback(file.now, INO, caller(1), 100);
+    assert_eq!(guess, Rollback::Possible);
+}
+
+/// A refused write is repeated at its offset, and the next request of a divided one starts at its end.
+#[test]
+fn a_write_that_meets_an_outdated_end_raises_it() {
+    for (range, outcome, next) in [
+        (100..200, Outcome::Failed, 100),
+        (50..4096, Outcome::Done(4046), 4096),
+        (50..100, Outcome::Done(50), 100),
+    ] {
+        for mode in [MODE, write_only()] {
+            let mut file = Script::open(100, mode);
+            (file.size, file.generation) = (9000, 2);
+            file.begin(1, write(range.clone(), mode.writes_directly));
+            assert!(permit(file.finish(1, outcome, "write"), "write").is_none());
+            assert!(permit(file.send(Event::Raised), "write").is_some());
+            assert!(!file.cache.may_append_at(INO, next));
+        }
+    }
+}
+
+#[test]
+fn a_postponed_write_may_still_be_an_append() {
+    let mut file = Script::open(100, MODE);
+    (file.size, file.generation) = (9000, 2);
+    file.begin(1, write(100..200, false));
+    file.finish(1, Outcome::Postponed, "write");
+    file.send(Event::Raised);
+    assert!(file.begin(2, write(100..200, false)).may_append);
+}
+
+#[test]
+fn a_read_write_open_waits_until_a_copy_has_discarded_its_pages() {
+    let mut file = Script::open(10_000, write_only());
+    let copy = Access::Allocate {
+        range: 512..8192,
+        overwrites: true,
+        extends: true,
+    };
+    file.begin(1, copy);
+    file.send(Event::Opened {
+        handle: Handle(2),
+        mode: MODE,
+        keeps_pages: true,
+    });
+    let open = Event::Report(caller(2), Report::Opened, "open");
+    assert!(permit(file.send(open), "open").is_none());
+    assert!(permit(file.finish(1, Outcome::Done(7680), "copy"), "open").is_none());
+    assert!(file.cache.poll_inode_lock(INO));
+    let lock = Event::Report(caller(3), Report::InodeLocked, "lock");
+    assert!(permit(file.send(lock), "open").is_some());
+}
+
+#[test]
+fn a_short_read_waits_until_the_truncation_is_seen() {
+    let mut file = Script::open(100, write_only());
+    file.begin(1, Access::Truncate(10));
+    file.size = 10;
+    file.finish(1, Outcome::Done(0), "truncate");
+    file.begin(2, Access::Fill(0..4096));
+    let measures = |actions: Vec<Action<_>>| matches!(actions[..], [Action::Measure(10)]);
+    assert!(measures(file.finish(2, Outcome::Done(10), "fill")));
+    assert!(measures(file.send(Event::Measured(Some(100)))));
+    assert!(permit(file.send(Event::Measured(Some(10))), "fill").is_some());
+}
+
+/// Held reads can fill the background slots, which the write-back of a pass needs too.
+#[test]
+fn a_purge_serves_a_read_if_its_pass_does_not_end() {
+    let mut file = Script::open(1 << 20, MODE);
+    file.fill(0);
+    file.now = file.now + Duration::from_secs(1);
+    let first = job(&file.send(Event::Purge));
+    let read = |id: u64| {
+        Event::Begin(
+            RequestId(id),
+            caller(2),
+            Access::Fill(id << 12..(id + 1) << 12),
+            "read",
+        )
+    };
+    assert!(file.send(read(1)).is_empty());
+    file.now = file.now + Duration::from_millis(2);
+    assert!(permit(file.send(Event::Tick), "read").is_some());
+    file.finish(1, Outcome::Done(4096), "read");
+    file.now = file.now + Duration::from_millis(2);
+    job(&file.send(Event::Dropped(first)));
+    assert!(file.send(read(2)).is_empty());
+    file.now = file.now + Duration::from_millis(199);
+    assert!(file.send(Event::Tick).is_empty());
+    file.now = file.now + Duration::from_millis(1);
+    assert!(permit(file.send(Event::Tick), "read").is_some());
+}
+
+#[test]
+fn direct_writes_leave_background_slots_for_write_back() {
+    let mut file = Script::open(1 << 20, write_only());
+    file.cache.config_mut().waiting_writes_max = 1;
+    file.fill(0);
+    for (id, waits) in [(1, true), (2, false)] {
+        file.begin(id, write(0..10, true));
+        let reply = permit(file.finish(id, Outcome::Done(10), "write"), "write");
+        assert_eq!(reply.is_none(), waits);
+    }
+}
+
+/// A thread that wakes up late from a chmod sets the size in its reply.
+#[test]
+fn a_raise_waits_for_the_lock_of_a_reply_that_sets_the_size() {
+    let mut file = Script::new(100);
+    file.send(Event::Report(caller(1), Report::Entry(100), "lookup"));
+    file.send(Event::Opened {
+        handle: HANDLE,
+        mode: OpenMode::default(),
+        keeps_pages: false,
+    });
+    let (thread, handle) = (0, None);
+    let hidden = Caller { thread, handle };
+    file.send(Event::Report(hidden, Report::Set(100), "chmod"));
+    (file.size, file.now) = (200, file.now + Duration::from_secs(60));
+    let actions = file.send(Event::Report(hidden, Report::Stat(200), "stat"));
+    assert!(actions.is_empty(), "{actions:?}");
+    assert!(file.cache.poll_inode_lock(INO));
+    let actions = file.send(Event::Report(caller(2), Report::InodeLocked, "lock"));
+    assert!(matches!(actions[..], [Action::RaiseSize(200)]));
+    assert!(permit(file.send(Event::Raised), "stat").is_some());
 }

@@ -18,6 +18,8 @@ pub(crate) struct State {
     pub(crate) linux: Linux,
     /// The connection has `FUSE_ATOMIC_O_TRUNC`, like one that release 0.4.0 has negotiated.
     pub(crate) truncates_at_open: bool,
+    /// The programs are outside the mount's PID namespace.
+    pub(crate) hides_callers: bool,
     pub(crate) inode: Inode,
     pub(crate) mapping: Mapping,
     pub(crate) adapter: Adapter,
@@ -53,6 +55,7 @@ impl World {
         Self(Rc::new(State {
             linux,
             truncates_at_open: seed % 8 == 5,
+            hides_callers: seed % 3 == 1,
             inode: Inode::default(),
             mapping: Mapping::new(!tasks.one_in(4)),
             adapter: Adapter::new(linux),

@@ -20,15 +20,8 @@ impl Write {
                 running.finish(cache::Outcome::Failed, |_| self.resume());
             }
             Some(false) => self.apply(running, vec![part]),
-            None if self.may_continue_call() => self.apply(running, vec![part]),
             None => self.apply_to_hole(running, part),
         }
-    }
-
-    /// The kernel divides a cached write at a page boundary, and takes that as its size if the first piece has passed the old
-    /// one. A refusal of the second piece would cut an ordinary write short.
-    fn may_continue_call(&self) -> bool {
-        self.flags.read && !self.flags.direct && self.offset.is_multiple_of(procfs::page_size())
     }
 
     /// Refuses a write that may be an append if it would replace any bytes but zeros. Its repetition finds the size raised.

@@ -21,7 +21,7 @@ impl Write {
 
     /// Finds out whether a write-back may have caused the zeros among the `exposed` bytes, and then starts again.
     pub(super) fn verify(self, running: Running, exposed: Range<u64>) {
-        running.finish(cache::Outcome::Failed, move |permit| {
+        running.finish(cache::Outcome::Postponed, move |permit| {
             if permit.was_end_zeroed {
                 let invalidator = self.cx.invalidator.clone();
                 invalidator.run(move |kernel| self.restore(kernel, &exposed));
