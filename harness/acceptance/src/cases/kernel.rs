@@ -21,7 +21,7 @@ pub(super) const PAGE_CACHE: TestCase = TestCase {
     requires: Requires::Mount,
     packages: PACKAGES,
     limit: Duration::from_secs(300),
-    run: page_cache,
+    run: |context| on_two_mounts(context, "page-cache.py"),
 };
 
 pub(super) const CACHE_RACES: TestCase = TestCase {
@@ -30,7 +30,7 @@ pub(super) const CACHE_RACES: TestCase = TestCase {
     requires: Requires::Mount,
     packages: PACKAGES,
     limit: Duration::from_secs(300),
-    run: cache_races,
+    run: |context| on_two_mounts(context, RACES_SCRIPT),
 };
 
 pub(super) const HIDDEN_CALLERS: TestCase = TestCase {
@@ -49,6 +49,15 @@ pub(super) const OWN_WRITES: TestCase = TestCase {
     packages: PACKAGES,
     limit: Duration::from_secs(300),
     run: own_writes,
+};
+
+pub(super) const REQUEST_COUNTS: TestCase = TestCase {
+    id: "kernel-request-counts",
+    title: "warm reads, mappings, SQLite, bulk writes and appends take no further FUSE requests",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: |context| on_two_mounts(context, "request_counts.py"),
 };
 
 pub(super) const COHERENCE: TestCase = TestCase {
@@ -96,19 +105,10 @@ pub(super) const HOST_SYNC_LIMITS: TestCase = TestCase {
     run: |context| host_sync(context, "limits"),
 };
 
-fn page_cache(context: &Context) -> Result<Measurement> {
+fn on_two_mounts(context: &Context, script: &str) -> Result<Measurement> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    let figure = run_script(context, "page-cache.py", &[&one.point, &two.point])?;
-    one.stop()?;
-    two.stop()?;
-    Ok(figure)
-}
-
-fn cache_races(context: &Context) -> Result<Measurement> {
-    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
-    let figure = run_script(context, RACES_SCRIPT, &[&one.point, &two.point])?;
+    let figure = run_script(context, script, &[&one.point, &two.point])?;
     one.stop()?;
     two.stop()?;
     Ok(figure)

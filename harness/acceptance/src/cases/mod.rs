@@ -140,6 +140,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::OWN_WRITES,
+    &kernel::REQUEST_COUNTS,
     &kernel::HELD_SYNC,
     &kernel::COHERENCE,
     &kernel::MOUNT_CRASH,
