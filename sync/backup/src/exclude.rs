@@ -1,5 +1,7 @@
 //! The patterns of `--exclude`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use glob::{MatchOptions, Pattern};
 use polyfs_transfer::EntryPath;
 
@@ -11,11 +13,24 @@ const MATCHING: MatchOptions = MatchOptions {
 
 /// A glob for paths that a backup omits. It matches the end of a path, or with a leading `/` the whole path. With a
 /// trailing `/`, it matches only directories.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Exclude {
     text: String,
     pattern: Pattern,
     only_directories: bool,
+    has_matched: AtomicBool,
+}
+
+impl Clone for Exclude {
+    /// The clone has matched nothing yet.
+    fn clone(&self) -> Self {
+        Self {
+            text: self.text.clone(),
+            pattern: self.pattern.clone(),
+            only_directories: self.only_directories,
+            has_matched: AtomicBool::new(false),
+        }
+    }
 }
 
 impl Exclude {
@@ -35,6 +50,7 @@ impl Exclude {
             text: text.into(),
             pattern: Pattern::new(&names.join("/").replace("[^", "[!")).map_err(|it| it.msg)?,
             only_directories: text.ends_with('/'),
+            has_matched: AtomicBool::new(false),
         })
     }
 
@@ -44,7 +60,23 @@ impl Exclude {
         &self.text
     }
 
-    pub(crate) fn matches(&self, path: &EntryPath, is_directory: bool) -> bool {
+    /// Whether a backup has omitted a path for it. A backup does not look below an omitted directory.
+    #[must_use]
+    pub fn has_matched(&self) -> bool {
+        self.has_matched.load(Ordering::Relaxed)
+    }
+
+    /// Whether any pattern matches a path. Each one that does remembers it.
+    pub(crate) fn omits(all: &[Self], path: &EntryPath, is_directory: bool) -> bool {
+        let mut is_omitted = false;
+        for exclude in all.iter().filter(|it| it.matches(path, is_directory)) {
+            exclude.has_matched.store(true, Ordering::Relaxed);
+            is_omitted = true;
+        }
+        is_omitted
+    }
+
+    fn matches(&self, path: &EntryPath, is_directory: bool) -> bool {
         let path = String::from_utf8_lossy(path.as_bytes());
         (is_directory || !self.only_directories) && self.pattern.matches_with(&path, MATCHING)
     }
@@ -53,6 +85,18 @@ impl Exclude {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_pattern_that_matches_remembers_it() {
+        let all = ["*.tmp", "a.*", "*.log,*.bak"].map(|it| Exclude::parse(it).unwrap());
+        let path = EntryPath::parse(b"d/a.tmp").unwrap();
+        assert!(Exclude::omits(&all, &path, false));
+        assert_eq!(
+            all.each_ref().map(Exclude::has_matched),
+            [true, true, false]
+        );
+        assert!(!all[0].clone().has_matched());
+    }
 
     #[test]
     fn patterns_match_whole_names() {

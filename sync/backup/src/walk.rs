@@ -177,11 +177,7 @@ impl<'a> Walker<'a> {
             let path = dir.path.clone().join(&entry.name).map_err(io::Error::other);
             let (path, ino) = (path.map_err(failed(&dir.path))?, entry.child);
             let is_directory = entry.kind == FileKind::Directory;
-            if self
-                .exclude
-                .iter()
-                .any(|it| it.matches(&path, is_directory))
-            {
+            if Exclude::omits(self.exclude, &path, is_directory) {
                 continue;
             }
             if is_directory {

@@ -1,5 +1,6 @@
 //! `polyfs backup create` and `forget`: the cluster's part of a backup, which is its snapshots and its status.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use polyfs_command_line::backup_options::{Create, Location};
 use polyfs_connect::client;
 use polyfs_connect::snapshot_queries::SnapshotQueries;
 use polyfs_remotes::Target;
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo};
@@ -97,6 +99,8 @@ pub(super) struct Runner<'a> {
     take_over: bool,
     read_all: bool,
     exclude: Vec<Exclude>,
+    /// The patterns that matched nothing in each volume's last backup.
+    unmatched: BTreeMap<VolumeId, Vec<String>>,
     /// Set by a schedule.
     pub(super) interval: Option<Interval>,
     /// Why the schedule's prune or verification failed. A successful backup does not clear it.
@@ -132,6 +136,7 @@ impl<'a> Runner<'a> {
             take_over: false,
             read_all: false,
             exclude,
+            unmatched: BTreeMap::new(),
             interval: None,
             problem: None,
             is_refused: false,
@@ -232,6 +237,7 @@ impl<'a> Runner<'a> {
             "backup": to_json(&summary),
             "read_bytes": done.read_bytes,
             "sent_bytes": done.sent_bytes,
+            "unmatched_excludes": self.unmatched.get(&volume.id),
         });
         let [size, read, sent] = [done.bytes, done.read_bytes, done.sent_bytes].map(bytes);
         let text = format!(
@@ -413,7 +419,8 @@ impl<'a> Runner<'a> {
     ) -> anyhow::Result<(Summary, Progress)> {
         let meter = Meter::new("backing up", self.location.common.json);
         let reader = ClusterReader(SnapshotQueries::new(self.access.clone()));
-        let (total, exclude) = (volume.usage.bytes, self.exclude.clone());
+        let patterns = Arc::new(self.exclude.clone());
+        let (total, exclude) = (volume.usage.bytes, Arc::clone(&patterns));
         let work = move || {
             let show = |done: Progress| {
                 let detail = || {
@@ -435,7 +442,23 @@ impl<'a> Runner<'a> {
                 &show,
             )
         };
-        self.call(work).await
+        let finished = self.call(work).await?;
+        self.warn_of_unmatched(volume, &patterns);
+        Ok(finished)
+    }
+
+    /// A schedule does not repeat a warning while the pattern stays without a match.
+    fn warn_of_unmatched(&mut self, volume: &VolumeInfo, patterns: &[Exclude]) {
+        let unmatched = patterns.iter().filter(|it| !it.has_matched());
+        let unmatched = Vec::from_iter(unmatched.map(|it| it.as_str().to_owned()));
+        let known = self.unmatched.entry(volume.id).or_default();
+        for pattern in unmatched.iter().filter(|it| !known.contains(it)) {
+            output::notice(&format!(
+                "warning: --exclude {pattern:?} matches nothing in volume {}; give one pattern per flag, without the mount point",
+                volume.record.name
+            ));
+        }
+        *known = unmatched;
     }
 }
 
