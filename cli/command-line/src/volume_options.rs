@@ -85,6 +85,11 @@ pub enum VolumeCommand {
     /// Give an unmounted volume another name. It keeps its files, options and snapshots.
     #[command(visible_alias = "mv")]
     Rename(Rename),
+    /// Stop waiting for a volume's unreachable mounts, so that it can be removed, renamed, restored or replaced. They may lose their unsynced writes.
+    Release {
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 impl VolumeCommand {
@@ -160,7 +165,7 @@ pub struct Rename {
     /// Its new name.
     #[arg(value_name = "NEW", value_parser = name)]
     pub new_name: String,
-    /// Rename it although tokens, a Docker service or Kubernetes need the old name.
+    /// Rename it although a Docker service or Kubernetes needs the old name.
     #[arg(long)]
     pub force: bool,
 }
@@ -255,7 +260,8 @@ pub enum MetadataMode {
 }
 
 impl Modes {
-    fn exclusive(&self) -> Option<bool> {
+    /// Whether the flags, or the preset, make the volume exclusive or shared.
+    pub fn exclusive(&self) -> Option<bool> {
         self.exclusive.or(self.preset.map(|Preset::Database| true))
     }
 

@@ -7,12 +7,14 @@ mod command_tests;
 mod kubernetes;
 mod native;
 
+use polyfs_access::volume::clones::CloneError;
 use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
 use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::LockError;
 use polyfs_schema::escape::quoted;
 use polyfs_schema::host::Installation;
+use polyfs_schema::volume::VolumeError;
 use polyfs_supervisor::local_host::LocalHost;
 
 pub(crate) use self::native::Launcher;
@@ -343,6 +345,15 @@ fn maintenance(installation: &Installation) -> Option<(&str, &'static str)> {
     }
 }
 
+/// The volume of an error that advises `polyfs volume release`.
+fn mounted_volume(error: &anyhow::Error) -> Option<&str> {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(VolumeError::Mounted { name, .. } | VolumeError::SeveralWriters { name, .. }), _)
+        | (_, Some(CloneError::Mounted(name, _))) => Some(name),
+        _ => None,
+    }
+}
+
 /// The command that shows the log of a host's agent.
 pub(crate) fn agent_log(installation: &Installation) -> String {
     match installation {
@@ -464,6 +475,10 @@ impl Advisor {
             return self.hint(&Remedy::of_search(error)?);
         }
         let (dir, tool) = maintenance(&self.local)?;
+        if let Some(name) = mounted_volume(error) {
+            let polyfs = polyfs_command(&self.local);
+            return Some(format!("Here, that is `{polyfs} volume release {name}`"));
+        }
         let polyfs = host_command(dir);
         if let Some(LockError::InUse(_)) = error.downcast_ref() {
             return self.hint_for_running_node();

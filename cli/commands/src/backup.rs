@@ -1,5 +1,6 @@
 //! `polyfs backup` (docs/guides/backups.md): what its commands share.
 
+mod bearers;
 mod browse;
 mod create;
 mod key;

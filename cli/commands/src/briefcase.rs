@@ -11,8 +11,9 @@ use indicatif::ProgressBar;
 use polyfs_briefcase::{Briefcase, Folder, Peer};
 use polyfs_cli_support::{container, output};
 use polyfs_command_line::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
-use polyfs_mirror::Options;
+use polyfs_mirror::{Options, TreePath};
 use polyfs_mirror_runner::{Connection, Progress, summary};
+use polyfs_schema::volume::identity::VolumeIdentity;
 
 use crate::reporter::Reporter;
 use crate::{cluster, passphrase};
@@ -125,9 +126,15 @@ fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
                 .expect("the parser requires --dir or --volume");
             connection = Connection::open(cluster::address(&options.cluster), volume, !dry_run)?;
             let peer = Peer::new(
-                format!("volume {}", connection.identity()),
+                format!("volume {}", connection.history()),
                 connection.remote(),
             );
+            if !options.reset && !briefcase.knows(&peer) {
+                check_name_not_reused(&briefcase, &connection)?;
+            }
+            if !dry_run {
+                briefcase.set_identity(volume, &connection.named_volume().identity.to_string());
+            }
             (peer, connection.progress(labels, dry_run))
         }
     };
@@ -142,6 +149,27 @@ fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
     let report = polyfs_briefcase::sync(briefcase, &peer, settings, &progress)?;
     drop(progress);
     summary::print(&report, labels, dry_run, options.json)
+}
+
+/// Refuses the first sync with a volume whose name the briefcase knows as another's, because the command means that other one.
+/// An empty volume may take a removed one's place, which restores it from the briefcase.
+fn check_name_not_reused(briefcase: &Briefcase, connection: &Connection) -> anyhow::Result<()> {
+    let volume = connection.named_volume();
+    let name = &volume.name;
+    let earlier = briefcase.identity_of(name).and_then(VolumeIdentity::parse);
+    let Some(earlier) = earlier.filter(|it| !volume.inherits_from(name, Some(*it))) else {
+        return Ok(());
+    };
+    let mut others = connection.unrelated_volumes()?.into_iter();
+    let fate = match others.rfind(|(it, identity)| it.is_live() && identity.is_related_to(earlier))
+    {
+        Some((renamed, _)) => format!("is now named {}", renamed.record.name),
+        None if connection.remote().list(&TreePath::root())?.is_empty() => return Ok(()),
+        None => "was removed".into(),
+    };
+    anyhow::bail!(
+        "it holds the files of an earlier volume {name}, which {fate}; to merge them with this one's, sync once with --reset"
+    )
 }
 
 /// Refuses a directory that would put plaintext into the briefcase, or the briefcase into itself.

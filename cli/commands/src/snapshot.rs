@@ -7,6 +7,7 @@ use polyfs_access::volume::history::{self, Found};
 use polyfs_access::volume::{self, claims, clones, space};
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
+use polyfs_cli_support::output;
 use polyfs_command_line::CommonOptions;
 use polyfs_command_line::snapshot_options::{SnapshotCommand, SnapshotTarget};
 use polyfs_master::volume::replaced_name;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use crate::cluster;
 use crate::outcome::report;
 use crate::space::incomplete_note;
+use crate::transfer::outage;
 use crate::volume::progress_bar;
 
 /// A command's result, as JSON and as text.
@@ -155,6 +157,9 @@ async fn restore(
     let old = volume::find(access, volume).await?;
     let previous = replaced_name(&old.record.name, old.id);
     let restored = clones::restore(access, volume, name, &progress_bar(common)).await?;
+    if let Some(outage) = outage::lasting(access, restored.id).await {
+        output::notice(&format!("warning: {outage}"));
+    }
     let restored = crate::volume::to_row(&restored, &crate::volume::Settings::fetch(access).await?);
     Ok((
         json!({ "done": true, "volume": restored, "previous": previous }),

@@ -6,9 +6,11 @@ mod creation;
 mod export;
 mod import;
 pub(crate) mod recreated;
+mod release;
 mod rename;
 pub(crate) mod services;
 mod status;
+mod table;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +20,10 @@ use polyfs_access::volume::clones::{self, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_cli_support::format::utc;
-use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
 use polyfs_command_line::CommonOptions;
 use polyfs_command_line::policy_flags::PolicyFlags;
-use polyfs_command_line::snapshot_flags::{SnapshotFlags, Visibility};
+use polyfs_command_line::snapshot_flags::Visibility;
 use polyfs_command_line::volume_options::{
     CloneVolume, Create, ErasureAfter, Modes, Rename, VolumeCommand, bare_name,
 };
@@ -40,11 +41,13 @@ use serde_json::{Value, json};
 
 use self::creation::{clone, create};
 pub(crate) use self::status::status_text;
+use self::table::{UNAVAILABLE, to_table};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::report;
+use crate::outcome::{failure, report};
 use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::snapshot_limit::{self, LimitWarning};
-use crate::space::{SpaceSummary, incomplete_note};
+use crate::space::SpaceSummary;
+use crate::transfer::outage;
 
 /// The options and figures of all volumes that are not in their records.
 pub(crate) struct Settings {
@@ -219,6 +222,7 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Create(Create { target, .. })
         | VolumeCommand::Rename(Rename { target, .. })
         | VolumeCommand::Show { target }
+        | VolumeCommand::Release { target }
         | VolumeCommand::Set { target, .. }
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.common,
@@ -232,7 +236,7 @@ async fn execute(
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
-    let SnapshotFlags { limit, visibility } = command.snapshot_flags();
+    let limit = command.snapshot_flags().limit;
     let changed = match command {
         VolumeCommand::Import(_) | VolumeCommand::Export(_) | VolumeCommand::Copy(_) => {
             unreachable!("`run` passes these to their own modules")
@@ -242,9 +246,15 @@ async fn execute(
             let volumes = &mut listing.volumes;
             volumes.retain(|it| *all || it.is_live());
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
-            return Ok((json!(listing.rows()), to_table(&listing)));
+            // The agents list the volumes often, and need no table.
+            let text = match common.json {
+                true => String::new(),
+                false => to_table(access, &listing).await,
+            };
+            return Ok((json!(listing.rows()), text));
         }
         VolumeCommand::Show { target } => return show(access, &target.name).await,
+        VolumeCommand::Release { target } => return release::run(access, &target.name).await,
         VolumeCommand::Clone(options) => {
             check_erasure(access, &options.name, &options.modes).await?;
             snapshot_limit::check(access, &options.name, limit).await?;
@@ -264,6 +274,9 @@ async fn execute(
             snapshots,
             policy,
         } => {
+            if modes.exclusive() == Some(true) {
+                release::on_agent_host(access, &target.name).await?;
+            }
             let found = volume::find(access, &target.name).await?;
             let found = set_policy(access, found, policy, modes).await?;
             let found = set_erasure(access, found, modes).await?;
@@ -280,6 +293,7 @@ async fn execute(
         }
         VolumeCommand::Remove { target, now } => {
             services::check(access, &target.name).await?;
+            release::on_agent_host(access, &target.name).await?;
             let removed = volume::remove(access, &target.name, *now).await?;
             copy::release_snapshots(access, &removed).await;
             removed
@@ -294,23 +308,43 @@ async fn execute(
             .await?
         }
     };
-    if let Some(warning) = quota_warning(&changed) {
+    conclude(access, command, &changed).await
+}
+
+/// The result of a command that has changed a volume. It fails if the volume cannot move to the policy that it was given.
+async fn conclude(
+    access: &ClusterAccess,
+    command: &VolumeCommand,
+    changed: &VolumeInfo,
+) -> anyhow::Result<(Value, String)> {
+    let outage = match changed.is_live() {
+        true => outage::lasting(access, changed.id).await,
+        false => None,
+    };
+    if let Some(outage) = &outage {
+        if matches!(command, VolumeCommand::Set { policy, .. } if !policy.is_empty()) {
+            let text = format!("the policy is stored, but has no effect while {outage}");
+            return Err(failure("unavailable", text));
+        }
+        output::notice(&format!("warning: {outage}"));
+    }
+    if let Some(warning) = quota_warning(changed) {
         output::notice(&warning);
     }
     let settings = Settings::fetch(access).await?;
-    if let Some(warning) = settings.limit_warning(&changed) {
+    if let Some(warning) = settings.limit_warning(changed) {
         output::notice(&warning.to_line());
     }
-    settings.warn_of_unused_erasure(&changed);
-    let note = match visibility {
+    settings.warn_of_unused_erasure(changed);
+    let note = match command.snapshot_flags().visibility {
         Some(Visibility::Root) => "; .snapshots is only for root",
         Some(Visibility::Off) => "; .snapshots is off",
         Some(Visibility::On) => "; .snapshots is on",
         None => "",
     };
     Ok((
-        json!({ "done": true, "volume": to_row(&changed, &settings) }),
-        summary(&changed, &settings) + note,
+        json!({ "done": true, "volume": to_row(changed, &settings) }),
+        summary(changed, &settings, outage.is_none()) + note,
     ))
 }
 
@@ -346,7 +380,7 @@ async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, Str
         origin: records.and_then(|it| origin(volume.id, &it, &names)),
     };
     let json = json!({ "done": true, "volume": details });
-    Ok((json, to_table(&listing) + &placement))
+    Ok((json, to_table(access, &listing).await + &placement))
 }
 
 /// Names the volume that `id` was cloned from, if any. `None` if that is deleted, or a restore has moved either name.
@@ -455,7 +489,7 @@ fn limits(quota: Quota) -> [String; 2] {
     .map(|limit| limit.unwrap_or_else(|| "none".into()))
 }
 
-fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
+fn summary(volume: &VolumeInfo, settings: &Settings, is_available: bool) -> String {
     let (name, [size, files]) = (&volume.record.name, limits(volume.record.quota));
     match volume.record.phase.purge_at() {
         Some(at) => format!(
@@ -491,8 +525,12 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .get(&volume.id)
                 .map(|it| format!("; policy: {}", policy::to_text(it)))
                 .unwrap_or_default();
+            let state = match is_available {
+                true => shown_phase(&volume.record).word(),
+                false => UNAVAILABLE,
+            };
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{notify}{timeout}{erasure}{snapshots}){policy}"
+                "volume {name} is {state} (size limit: {size}, file limit: {files}{mode}{exclusive}{notify}{timeout}{erasure}{snapshots}){policy}"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -607,88 +645,6 @@ pub(crate) fn to_row(
         created: record.created.map(utc),
         purge_at: record.phase.purge_at().map(utc),
     }
-}
-
-fn to_table(Listing { volumes, settings }: &Listing) -> String {
-    // Scripts read the released columns by position.
-    let shows_access = volumes.iter().any(|it| settings.is_exclusive(it.id));
-    let mut headers = vec![
-        "name",
-        "state",
-        "used",
-        "size limit",
-        "files",
-        "file limit",
-        "metadata",
-        "erasure after",
-        "mounted on",
-    ];
-    headers.extend(shows_access.then_some("access"));
-    let mut spaces = volumes.iter().filter_map(|it| settings.space_of(it.id));
-    let shows_snapshots = spaces.any(|it| it.snapshot_bytes > 0 || it.snapshot_limit.is_some());
-    if shows_snapshots {
-        headers.extend(["snapshots", "snapshot limit"]);
-    }
-    let shows_policy = volumes
-        .iter()
-        .any(|it| settings.policies.contains_key(&it.id));
-    headers.extend(shows_policy.then_some("policy"));
-    let shows_claim = volumes
-        .iter()
-        .any(|it| settings.claims.contains_key(&it.id));
-    let shows_timeout = volumes
-        .iter()
-        .any(|it| settings.timeout_text(it.id).is_some());
-    let mut all_headers = headers.clone();
-    all_headers.extend(shows_claim.then_some("claim"));
-    all_headers.extend(shows_timeout.then_some("timeout"));
-    let mut table = table(&all_headers);
-    for VolumeInfo {
-        id,
-        record,
-        usage,
-        mounts,
-    } in volumes
-    {
-        let state = match record.phase.purge_at() {
-            Some(at) => format!("removed, kept until {}", utc(at)),
-            None => shown_phase(record).word().into(),
-        };
-        let [size, files] = limits(record.quota);
-        let mut row = vec![
-            record.label(*id),
-            state,
-            bytes(usage.bytes),
-            size,
-            usage.files.to_string(),
-            files,
-            metadata_mode(settings, *id).into(),
-            settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
-            mounts.join(", "),
-        ];
-        row.extend(shows_access.then(|| settings.access_text(*id)));
-        if let Some(space) = settings.space_of(*id).filter(|_| shows_snapshots) {
-            row.push(bytes(space.snapshot_bytes));
-            row.push(space.snapshot_limit.map_or("none".into(), exact_size));
-        }
-        if shows_policy {
-            row.resize(headers.len() - 1, String::new());
-            row.push(
-                settings
-                    .policies
-                    .get(id)
-                    .map_or("none".into(), policy::to_text),
-            );
-        }
-        row.resize(headers.len(), String::new());
-        row.extend(settings.claims.get(id).map(|it| it.name.clone()));
-        if shows_timeout {
-            row.resize(all_headers.len() - 1, String::new());
-            row.push(settings.timeout_text(*id).unwrap_or("default".into()));
-        }
-        table.add_row(row);
-    }
-    table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_access::snapshot;
-use polyfs_access::volume::succession;
+use polyfs_access::volume::identity::Identities;
+use polyfs_access::volume::{self, succession};
 use polyfs_cli_support::{output, signals};
 use polyfs_client::ClientConfig;
 use polyfs_connect::client::{self, Opening};
@@ -20,6 +21,8 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::mirror::{MirrorKey, MirrorReply, MirrorRequest};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
+use polyfs_schema::volume::VolumeInfo;
+use polyfs_schema::volume::identity::{NamedVolume, VolumeIdentity};
 use tokio::runtime::Handle;
 
 use crate::progress::Progress;
@@ -37,8 +40,8 @@ pub struct Connection {
     executor: Handle,
     access: ClusterAccess,
     config: ClientConfig,
-    volume: VolumeId,
-    identity: String,
+    volume: VolumeIdentity,
+    history: String,
     tree: Arc<VolumeTree>,
     stopping: Arc<AtomicBool>,
 }
@@ -73,21 +76,39 @@ impl Connection {
             drop(spawner.spawn(async move { exit_fenced(&name) }))
         }));
         let volume = session.stat(session.root)?.volume;
-        let identity = executor.block_on(identity(&access, volume))?;
+        let history = executor.block_on(history(&access, volume))?;
+        let volume = executor.block_on(Identities::fetch(&access))?.of(volume);
         let tree = Arc::new(VolumeTree::new(session)?);
         Ok(Self {
             executor,
             access,
             config,
             volume,
-            identity,
+            history,
             tree,
             stopping,
         })
     }
 
     pub(crate) const fn volume(&self) -> VolumeId {
-        self.volume
+        self.volume.id
+    }
+
+    /// The volume's name and identity.
+    pub fn named_volume(&self) -> NamedVolume {
+        NamedVolume {
+            name: self.config.volume.clone(),
+            identity: self.volume,
+        }
+    }
+
+    /// The cluster's other volumes, removed ones included, except those that have replaced this one or that it has replaced.
+    pub fn unrelated_volumes(&self) -> anyhow::Result<Vec<(VolumeInfo, VolumeIdentity)>> {
+        let all = self.block_on(volume::list(&self.access))?.into_iter();
+        let identities = self.block_on(Identities::fetch(&self.access))?;
+        let all = all.map(|it| (identities.of(it.id), it));
+        let unrelated = all.filter(|(identity, _)| !identity.is_related_to(self.volume));
+        Ok(unrelated.map(|(identity, it)| (it, identity)).collect())
     }
 
     /// The volume's files.
@@ -97,8 +118,8 @@ impl Connection {
 
     /// Identifies the volume's history. A restore, a clone and a recovered cluster each get a new value. A copy that has
     /// replaced the volume shares it with the original.
-    pub fn identity(&self) -> String {
-        self.identity.clone()
+    pub fn history(&self) -> String {
+        self.history.clone()
     }
 
     /// An observer that cancels its round at a signal.
@@ -158,7 +179,7 @@ impl Connection {
                 .into_iter()
                 .flat_map(|ino| session.stat(ino))
                 .any(|attr| {
-                    attr.volume == self.volume
+                    attr.volume == self.volume.id
                         && (attr.ctime.seconds, i64::from(attr.ctime.nanos))
                             == (local.ctime(), local.ctime_nsec())
                 })
@@ -171,7 +192,7 @@ impl Connection {
         files: Frozen<'_>,
         work: impl FnOnce() -> T,
     ) -> anyhow::Result<T> {
-        let snapshot = self.block_on(snapshot::create_temporary(&self.access, self.volume))?;
+        let snapshot = self.block_on(snapshot::create_temporary(&self.access, self.volume.id))?;
         let config = ClientConfig {
             read_only: true,
             ..self.config.clone()
@@ -196,8 +217,8 @@ impl Drop for Connection {
     }
 }
 
-/// See [`Connection::identity`].
-pub(crate) async fn identity(access: &ClusterAccess, volume: VolumeId) -> anyhow::Result<String> {
+/// See [`Connection::history`].
+pub(crate) async fn history(access: &ClusterAccess, volume: VolumeId) -> anyhow::Result<String> {
     let first = succession::first_of(access, volume).await?;
     Ok(format!("{:032x}-{}", access.cluster().0, first.0))
 }

@@ -34,7 +34,7 @@ pub(crate) fn forget(options: &MirrorConfig) -> anyhow::Result<()> {
         .and_then(|it| it.strip_prefix(&own_prefix))
         .filter(|it| !it.starts_with("//"));
     let target = Target::parse(own_path.map_or(options.target.as_os_str(), AsRef::as_ref)).ok();
-    let typed = target.as_ref().map(|it| key(options, it));
+    let typed = target.as_ref().map(|it| key(options, it).target);
     executor::block_on(async {
         let access = cluster::reach(options.cluster.clone()).await?;
         access.await_level().await;
@@ -42,11 +42,13 @@ pub(crate) fn forget(options: &MirrorConfig) -> anyhow::Result<()> {
         let MirrorReply::Mirrors(all) = request(&access, MirrorRequest::List).await? else {
             bail!(UNREACHABLE);
         };
+        // The mirror of a removed volume has its label, which sorts after its name.
         let mut keys = all
             .into_iter()
             .map(|it| it.key)
-            .filter(|it| it.volume == options.volume);
-        let Some(key) = keys.find(|it| typed.as_ref() == Some(it) || options.target == *it.target)
+            .filter(|it| it.volume.split('+').next() == Some(&options.volume));
+        let Some(key) =
+            keys.find(|it| typed.as_ref() == Some(&it.target) || options.target == *it.target)
         else {
             bail!(
                 "volume {} has no such mirror; see `polyfs status`",
@@ -59,8 +61,8 @@ pub(crate) fn forget(options: &MirrorConfig) -> anyhow::Result<()> {
             bail!(lock::already_running(&info));
         }
         if let (Some(target), Ok(volume)) = (&target, volume::find(&access, &key.volume).await) {
-            let identity = connection::identity(&access, volume.id).await?;
-            let state = State::locate(options, &identity, target)?;
+            let history = connection::history(&access, volume.id).await?;
+            let state = State::locate(options, &history, target)?;
             if state.path().exists() {
                 let _lock = state.lock()?;
                 state.clear()?;

@@ -14,6 +14,7 @@ mod schedule;
 mod session;
 mod state;
 pub mod summary;
+mod takeover;
 mod volume_tree;
 
 use std::path::Path;
@@ -65,12 +66,11 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
         return Err(usage(polyfs_mirror::Error::OneWayOnly.to_string()));
     }
     let key = key(options, &target);
-    let engine = |volume: Arc<dyn Remote>, base, journal: Box<dyn Journal>, names: &[String]| {
+    let engine = |volume: Arc<dyn Remote>, base, journal: Box<dyn Journal>, settings| {
         let (left, right) = match options.restore {
             true => (Arc::clone(&remote), volume),
             false => (volume, Arc::clone(&remote)),
         };
-        let settings = engine_options(options, &key, names, &*remote);
         Engine::new(left, right, base, journal, settings)
     };
     if options.restore {
@@ -80,7 +80,13 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
             mention_trash(&*remote);
         }
         if !executor::block_on(ensure_volume(options, root))? {
-            let engine = engine(Arc::new(Memory::new()), Base::default(), Box::new(()), &[])?;
+            let settings = engine_options(options, &key, &[]);
+            let engine = engine(
+                Arc::new(Memory::new()),
+                Base::default(),
+                Box::new(()),
+                settings,
+            )?;
             return preview(options, engine, Progress::new(labels(options), true));
         }
     }
@@ -89,19 +95,23 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     if !options.dry_run {
         connection.tree().use_snapshots();
     }
-    let state = State::locate(options, &connection.identity(), &target)?;
+    let state = State::locate(options, &connection.history(), &target)?;
     check_paths(options, &connection, &target, state.path())?;
     if !options.reset {
         state.check_volume(connection.volume(), &options.volume)?;
     }
-    let names = state.volume_names();
+    let settings = Options {
+        volume: (!options.restore).then(|| connection.named_volume()),
+        take_over: takeover::is_allowed(options, &connection, (&target, &*remote), &state)?,
+        ..engine_options(options, &key, &state.volume_names())
+    };
     if options.dry_run {
         let base = if options.reset {
             Base::default()
         } else {
             state.base()?
         };
-        let engine = engine(connection.remote(), base, Box::new(()), &names)?;
+        let engine = engine(connection.remote(), base, Box::new(()), settings)?;
         return preview(options, engine, connection.progress(labels(options), true));
     }
     let local = state.lock()?;
@@ -118,7 +128,7 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     state.set_volume(connection.volume())?;
     state.add_volume_name(&options.volume)?;
     let (journal, base) = state.open_journal()?;
-    let mut engine = engine(connection.remote(), base, Box::new(journal), &names)?;
+    let mut engine = engine(connection.remote(), base, Box::new(journal), settings)?;
     engine.set_second_clock(connection.master_clock(key.clone()));
     let mut rounds = Rounds::new(&connection, &lock, engine, labels(options));
     let failed = || format!("cannot synchronise volume {} with {target}", options.volume);
@@ -165,22 +175,13 @@ const fn labels(options: &MirrorConfig) -> [&'static str; 2] {
     }
 }
 
-/// After a rename of the volume, the mirror keeps its name and so its trash, and renews its own claim on the target.
-fn engine_options(
-    options: &MirrorConfig,
-    key: &MirrorKey,
-    volume_names: &[String],
-    target: &dyn Remote,
-) -> Options {
+/// After a rename of the volume, the mirror keeps its name and so its trash.
+fn engine_options(options: &MirrorConfig, key: &MirrorKey, volume_names: &[String]) -> Options {
     // The host or URL scheme tells users where a conflict copy came from.
     let origin = key.target.split([':', '.']).next().unwrap_or_default();
     let unique = state::digest(&[volume_names.first().unwrap_or(&key.volume), &key.target]) >> 104;
-    let mut former = volume_names.iter().filter(|it| **it != key.volume);
-    let is_renamed = former.any(|it| polyfs_mirror::is_claimed_by(target, it));
     Options {
         two_way: options.two_way,
-        volume: (!options.restore).then(|| options.volume.clone()),
-        take_over: options.reset || is_renamed,
         restore: options.restore,
         dry_run: options.dry_run,
         allow_mass_delete: options.allow_mass_delete,

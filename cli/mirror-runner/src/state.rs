@@ -42,7 +42,7 @@ impl State {
     /// Creates nothing. A new volume with an old name gets new state, so that its missing files do not count as deleted.
     pub(crate) fn locate(
         options: &MirrorConfig,
-        volume_identity: &str,
+        history: &str,
         target: &Target,
     ) -> anyhow::Result<Self> {
         let parent = options
@@ -50,8 +50,20 @@ impl State {
             .clone()
             .map_or_else(default_directory, Ok)?;
         let direction = if options.restore { "restore" } else { "mirror" };
-        let unique = digest(&[volume_identity, &target.to_string()]);
+        let unique = digest(&[history, &target.to_string()]);
         Ok(Self(parent.join(format!("{direction}-{unique:032x}"))))
+    }
+
+    /// Whether a mirror has synchronised with this state, and has not been forgotten.
+    pub(crate) fn has_journal(&self) -> bool {
+        self.0.join(JOURNAL).exists()
+    }
+
+    /// Whether this machine has restored the same volume from the same target.
+    pub(crate) fn follows_restore(&self) -> bool {
+        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
+        let restore = self.0.with_file_name(name.replace("mirror-", "restore-"));
+        restore.join(VOLUME).exists()
     }
 
     pub(crate) fn path(&self) -> &Path {

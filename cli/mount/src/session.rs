@@ -39,7 +39,7 @@ pub(crate) async fn client_config(
     options: &MountConfig,
     access: &ClusterAccess,
 ) -> anyhow::Result<ClientConfig> {
-    let mut volume = options.volume.clone();
+    let mut volume = token::resolve(access, &options.volume).await;
     if let Some(snapshot) = &options.snapshot
         && token::installed().is_none()
     {

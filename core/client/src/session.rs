@@ -534,7 +534,8 @@ impl Session {
             return None;
         }
         if self.root.is_some_and(|root| root != live.root) {
-            // The name now belongs to another volume. The unused session expires.
+            // The name now belongs to another volume, which this session must not keep in use.
+            self.close_unused(env, live.id);
             self.on_refused(env);
             return None;
         }
@@ -565,13 +566,7 @@ impl Session {
             .filter(|live| purpose == Purpose::Pin(live.id))?;
         if !found.is_some_and(|id| env.era.resolve(id)) {
             self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
-            self.send(
-                env,
-                Purpose::Close,
-                MasterRequest::CloseSession { session: live.id },
-            );
-            self.in_flight
-                .retain(|_, (purpose, _)| *purpose != Purpose::Close);
+            self.close_unused(env, live.id);
             let volume =
                 alloc::format!("{}@{}", env.config.volume, env.era.snapshot()?).into_bytes();
             env.out.push_back(Output::Refused { volume });
@@ -582,6 +577,13 @@ impl Session {
             env.out.push_back(Output::Mounted { root: live.root });
         }
         Some(SessionEvent::Reconfirmed)
+    }
+
+    /// Sends one request to close a session, and ignores the response. If that is lost, the session expires.
+    fn close_unused(&mut self, env: &mut Env, session: SessionId) {
+        self.send(env, Purpose::Close, MasterRequest::CloseSession { session });
+        self.in_flight
+            .retain(|_, (purpose, _)| *purpose != Purpose::Close);
     }
 
     /// Discards the open session so that a new one is opened.

@@ -11,6 +11,7 @@ pub mod hosts;
 mod journal;
 mod level;
 mod nodes;
+pub mod occupancy;
 mod pools;
 mod renames;
 pub mod retention;
@@ -21,6 +22,7 @@ pub(crate) mod task_claims;
 pub(crate) mod tests;
 pub mod tokens;
 mod versions;
+mod volumes;
 pub mod write_losses;
 pub mod writers;
 mod writes;
@@ -36,13 +38,14 @@ use polyfs_schema::ids::{
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
-pub use polyfs_schema::master_state::{Group, Header, Move, Node, Piece, Replica, Session, Volume};
+pub use polyfs_schema::master_state::{
+    Group, Header, Move, Node, Occupant, Piece, Replica, Session, Volume,
+};
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::place::{Ino, PLACES, Places};
 use polyfs_schema::request::Space;
 use polyfs_schema::security::{PublicKey, TokenRecord};
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::volume::{Phase, VolumeEntry};
 
 pub use self::groups::SPLIT_CHILDREN_MAX;
 use self::journal::{Journal, RecordId};
@@ -85,6 +88,8 @@ pub struct MasterState {
     pub snapshots: SnapshotCatalog,
     /// Live sessions, and ended ones that some region has yet to clean up.
     pub sessions: BTreeMap<SessionId, Session>,
+    /// The mounts without a timeout, by their latest sessions, which may have ended.
+    pub occupants: BTreeMap<SessionId, Occupant>,
     /// The settings that were set, by name.
     pub settings: BTreeMap<String, String>,
     /// Volume tokens, by their keys.
@@ -204,6 +209,7 @@ impl MasterState {
             catalog: Catalog::default(),
             snapshots: SnapshotCatalog::default(),
             sessions: BTreeMap::new(),
+            occupants: BTreeMap::new(),
             settings: BTreeMap::new(),
             tokens: BTreeMap::new(),
             moves: BTreeMap::new(),
@@ -376,6 +382,7 @@ impl MasterState {
             Entry::CreateWriter { token, request } => writers::open(self, token, &request),
             Entry::EndSession { session } => self.end_session(session),
             Entry::SetPatient(session, is_on) => courtesy::set_patient(self, session, is_on),
+            Entry::SetOccupant(session, host) => occupancy::set(self, session, host),
             Entry::ForgetSession { session } => self.forget_session(session),
             Entry::Set { name, value } => self.set(name, value),
             Entry::Snapshot(entry) => snapshots::apply(self, entry),
@@ -424,84 +431,6 @@ impl MasterState {
         }
         self.header.dissolved = Some(in_favour_of);
         Reply::Dissolved(in_favour_of)
-    }
-
-    fn change_volume(&mut self, entry: VolumeEntry) -> Reply {
-        if let Some(other) = self.header.dissolved {
-            return Reply::Dissolved(other);
-        }
-        let checked = retention::check(self, &entry).and(pools::check(self, &entry));
-        let checked = checked.and(writers::adoption(self, &entry));
-        let checked = checked.and_then(|it| Ok((it, renames::check(self, &entry)?)));
-        let (adoption, previous_name) = match checked {
-            Ok(found) => found,
-            Err(error) => return Reply::VolumeChanged(Err(error)),
-        };
-        let is_mounted = |id| {
-            self.sessions
-                .values()
-                .any(|it| it.volume == id && !it.ended)
-        };
-        let now = self.applying_at.unwrap_or_default();
-        let result = self
-            .catalog
-            .apply(entry, now, &mut self.header.last_volume, &is_mounted);
-        Reply::VolumeChanged(result.map(|outcome| {
-            let (id, record) = (outcome.id, outcome.record);
-            self.header.wrote = true;
-            if let Some(epoch) = adoption {
-                self.catalog.set_writer_epoch(id, epoch);
-            }
-            if record.name != crate::volume::DEFAULT_NAME {
-                self.volumes.retain(|_, volume| volume.id != id);
-                if record.phase == Phase::Ready {
-                    self.volumes.insert(
-                        record.name.clone(),
-                        Volume {
-                            id,
-                            root: id.root(),
-                        },
-                    );
-                }
-            }
-            let renamed = previous_name.map(|it| renames::finish(self, it, &record.name));
-            if let Some(action) = renamed.or(outcome.event) {
-                self.record_admin_event(&action);
-            }
-            (id, record)
-        }))
-    }
-
-    /// The volumes whose data is kept, removed ones included, each with a unique label.
-    #[must_use]
-    pub fn trees(&self) -> Vec<(String, Volume)> {
-        let removed = self
-            .catalog
-            .iter()
-            .filter(|(_, it)| it.phase.purge_at().is_some());
-        let removed = removed.map(|(id, it)| {
-            (
-                it.label(id),
-                Volume {
-                    id,
-                    root: id.root(),
-                },
-            )
-        });
-        self.volumes.clone().into_iter().chain(removed).collect()
-    }
-
-    fn create_volume(&mut self, name: String, root: Ino) -> Reply {
-        if let Some(volume) = self.volumes.get(&name) {
-            return Reply::Volume(volume.id, volume.root);
-        }
-        if name.is_empty() || name.len() > TEXT_BYTES_MAX || self.volumes.len() >= TABLE_MAX {
-            return Reply::TooLarge;
-        }
-        self.header.last_volume.0 += 1;
-        let id = self.header.last_volume;
-        self.volumes.insert(name, Volume { id, root });
-        Reply::Volume(id, root)
     }
 
     fn create_session(&mut self, applicant: &Applicant<'_>, read_only: bool) -> Reply {
@@ -638,6 +567,7 @@ impl MasterState {
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
         let limits = self.catalog.snapshot_limits.iter();
+        let occupants = self.occupants.iter();
         let copies = self.catalog.copies.iter();
         let claims = self.catalog.claims.iter();
         let declarations = self.catalog.declarations.iter();
@@ -687,6 +617,7 @@ impl MasterState {
             .chain(declarations.map(|(id, v)| Piece::Declaration(*id, v.clone())))
             .chain(sessions)
             .chain(self.patient.iter().map(|id| Piece::Patient(*id)))
+            .chain(occupants.map(|(id, v)| Piece::Occupant(*id, v.clone())))
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
@@ -748,6 +679,7 @@ impl MasterState {
                 Piece::WriteLosses(id, value) => drop(state.write_losses.insert(id, value)),
                 Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Patient(id) => drop(state.patient.insert(id)),
+                Piece::Occupant(id, value) => drop(state.occupants.insert(id, value)),
                 Piece::CopyOnly(id) => drop(state.copy_only.insert(id)),
                 Piece::MountClaims(id, value) => drop(state.tasks.mounts.insert(id, value)),
                 Piece::Services(id, value) => drop(state.tasks.swarms.insert(id, value)),

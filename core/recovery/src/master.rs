@@ -73,6 +73,7 @@ pub(super) fn restart(
     state.groups.clear();
     state.moves.clear();
     state.dead.clear();
+    state.occupants.clear();
     // The regions may have lost what a copy has done.
     state.catalog.forget_copy_progress();
     state.nodes.clear();

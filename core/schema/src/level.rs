@@ -155,6 +155,10 @@ impl Level {
     pub const MOUNT_LOGS: Self = Self(11);
     /// The raise to this level restricts each `.snapshots` to root, unless a declaration asks for it.
     pub const CLOSED_SNAPSHOT_DIRS: Self = Self(11);
+    /// An absent mount keeps its volume in use until it is released.
+    pub const OCCUPANTS: Self = Self(11);
+    /// Tokens and the records of mirrors follow a volume through every change of its name.
+    pub const VOLUME_IDENTITY: Self = Self(11);
     /// While a volume asks for encrypted disks, only those hold metadata. An earlier master would undo that.
     pub const ENCRYPTED_METADATA: Self = Self(11);
 }

@@ -301,6 +301,8 @@ pub enum Entry {
     JoinCopyOnly(super::master_rpc::Joiner),
     /// A change of the claims of containers. Level 11.
     Task(super::task::TaskEntry),
+    /// Records a session's mount as an occupant of its volume, on this host. `None` removes the record. Level 11.
+    SetOccupant(SessionId, Option<String>),
 }
 
 impl Entry {

@@ -94,6 +94,15 @@ pub struct Session {
     pub ended: bool,
 }
 
+/// A writable mount without a timeout. The record outlasts a session that ends while the mount is absent.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Occupant {
+    /// The volume that it keeps in use.
+    pub volume: VolumeId,
+    /// The address of its machine.
+    pub host: String,
+}
+
 /// Cluster-wide counters and flags.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Header {
@@ -191,6 +200,8 @@ pub enum Piece {
     MountClaims(super::task::MountId, super::task::MountClaims),
     /// The services with volumes in the swarm with this ID. Level 11.
     Services(String, Vec<super::task::Service>),
+    /// A mount without a timeout, by its latest session. Level 11.
+    Occupant(SessionId, Occupant),
 }
 
 impl Group {

@@ -124,6 +124,8 @@ pub enum TokenRequest {
         /// A session that the token must own.
         session: Option<SessionId>,
     },
+    /// Asks for the current name of a token's volume. Level 11.
+    VolumeName(PublicKey),
 }
 
 /// The response to a [`TokenRequest`].
@@ -140,6 +142,8 @@ pub enum TokenResponse {
     },
     /// `None` if the token is unknown or revoked, or does not own the session.
     Rights(Option<Rights>),
+    /// `None` if the token is unknown or revoked, or its volume is removed. Level 11.
+    VolumeName(Option<String>),
 }
 
 /// One row of `polyfs token list`.

@@ -222,6 +222,8 @@ pub enum SnapshotRequest {
         session: SessionId,
         name: Option<String>,
     },
+    /// As [`Self::Create`], but it fails with [`SnapshotError::Unresponsive`] instead of ending a retained session. Level 11.
+    CreateUnlessAbsent(NewSnapshot),
 }
 
 /// The response to a [`SnapshotRequest`].

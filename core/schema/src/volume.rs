@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod claim;
 pub mod declaration;
+pub mod identity;
 mod lifecycle;
 mod naming;
 mod options;
@@ -274,6 +275,17 @@ pub enum VolumeRequest {
     Declarations(VolumeId),
     /// A node's counts of commits by region. The response is [`VolumeReply::WritesCounted`]. Level 10.
     ReportCommits(Vec<super::writer::CommitCount>),
+    /// Stops waiting for these absent mounts of a volume. Level 11.
+    Release(VolumeId, ReleaseScope),
+}
+
+/// The absent mounts that a [`VolumeRequest::Release`] covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseScope {
+    /// Those on any host.
+    AllHosts,
+    /// Those on the sender's host, and on the hosts of live nodes. These hosts reach the master, so the mounts have crashed.
+    ReachableHosts,
 }
 
 impl VolumeRequest {
@@ -345,6 +357,9 @@ impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if matches!(self, Self::Release(..)) {
+            return Level::OCCUPANTS;
+        }
         if self.sets_timeout() {
             return Level::VOLUME_TIMEOUTS;
         }
@@ -488,6 +503,8 @@ pub enum VolumeReply {
     WritesCounted,
     /// A page of declarations. Level 10.
     Declarations(BTreeMap<VolumeId, declaration::Declaration>),
+    /// The hosts of the mounts that this request has released. Level 11.
+    Released(Vec<String>),
 }
 
 /// A volume as an operator sees it.
@@ -499,7 +516,7 @@ pub struct VolumeInfo {
     pub record: VolumeRecord,
     /// As last reported.
     pub usage: Usage,
-    /// The distinct hosts that have it mounted.
+    /// The distinct hosts that keep it in use, absent ones included.
     pub mounts: Vec<String>,
 }
 
@@ -571,8 +588,8 @@ pub enum VolumeError {
     /// A restore found the name in use.
     #[error("another volume is named {0}; restore under a different name with --as NAME")]
     NameTaken(String),
-    /// It has live sessions.
-    #[error("volume {name} is mounted on {}; unmount it there first (a crashed mount expires after 10 s)", hosts.join(", "))]
+    /// It is in use.
+    #[error("volume {name} is mounted on {}; unmount it there first, or release a dead mount with `polyfs volume release {name}`", hosts.join(", "))]
     Mounted {
         /// The volume.
         name: String,
@@ -619,7 +636,7 @@ pub enum VolumeError {
     )]
     ExclusiveUnsupported,
     /// It has several writable sessions, so it cannot become exclusive. Level 8.
-    #[error("volume {name} has several writable mounts, on {}; unmount all but one first (a crashed mount expires after 10 s)", hosts.join(", "))]
+    #[error("volume {name} has several writable mounts, on {}; unmount all but one first, or release a dead mount with `polyfs volume release {name}`", hosts.join(", "))]
     SeveralWriters {
         /// The volume.
         name: String,
@@ -697,4 +714,9 @@ pub enum VolumeError {
         "--notify needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     NotifyUnsupported,
+    /// The cluster's feature level is too low to release mounts. It is never sent.
+    #[error(
+        "releasing mounts needs feature level 11; below it, a dead mount is in no command's way after 10 s"
+    )]
+    ReleaseUnsupported,
 }

@@ -209,6 +209,9 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     assert json.loads(run("scrub --json", 1))["unchecked_volumes"] == ["scratch"]
     check_schedule_order()
     check_rescue(expected)
+    run("volume set scratch --disks any", 1, "has no effect")
+    assert "scratch is unavailable" in run("volume set scratch --size 1G")
+    assert "unavailable" in run("volume list")
     run("volume remove scratch --now")
     cluster.wait(lambda it: it["regions"]["unavailable"] == 0)
     run(f"node remove {hdd}")

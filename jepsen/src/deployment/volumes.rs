@@ -76,6 +76,8 @@ impl Deployment {
 
     pub(crate) fn remove_volume(&mut self, name: &str) -> Result<()> {
         self.volumes.retain(|it| it.name != name);
+        // A fault may have killed one of its mounts. Otherwise the removal reports what is wrong.
+        drop(self.admin(&["volume", "release", name]));
         self.admin(&["volume", "remove", name, "--now"])
     }
 

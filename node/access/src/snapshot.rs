@@ -63,14 +63,42 @@ pub async fn create_temporary<R: Runtime>(
     .await
 }
 
+/// As [`create`] with a valid name, but it never ends the session of an absent writer, from feature level 11.
+///
+/// # Errors
+/// As [`create`]. [`SnapshotError::Unresponsive`] names an absent writer.
+pub async fn create_unless_absent<R: Runtime>(
+    access: &Access<R>,
+    volume: VolumeId,
+    name: &str,
+) -> Result<SnapshotInfo, SnapshotError> {
+    if access.links().gate().level() < Some(Level::OCCUPANTS) {
+        return create(access, volume, name).await;
+    }
+    let new = NewSnapshot {
+        volume,
+        name: name.into(),
+        nonce: access.runtime().random(),
+        is_temporary: false,
+    };
+    await_snapshot(access, SnapshotRequest::CreateUnlessAbsent(new)).await
+}
+
 async fn take<R: Runtime>(
     access: &Access<R>,
     new: NewSnapshot,
 ) -> Result<SnapshotInfo, SnapshotError> {
+    await_snapshot(access, SnapshotRequest::Create(new)).await
+}
+
+async fn await_snapshot<R: Runtime>(
+    access: &Access<R>,
+    create: SnapshotRequest,
+) -> Result<SnapshotInfo, SnapshotError> {
     // It may have to wait for another snapshot of the volume.
     let deadline = access.runtime().now().mono + CUT_TIMEOUT * 2 + TIMEOUT;
     while access.runtime().now().mono < deadline {
-        match request(access, SnapshotRequest::Create(new.clone())).await? {
+        match request(access, create.clone()).await? {
             SnapshotReply::Snapshot(result) => return result,
             SnapshotReply::Pending => {}
             _ => break,

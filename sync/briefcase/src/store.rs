@@ -15,6 +15,8 @@ use crate::packs::{Packs, Usage};
 use crate::record::{CHUNK_BYTES, Digest, Kind, Node, Record, now_ns};
 use crate::tree::Tree;
 
+/// The identities of named peers are stored as the bases of IDs with this prefix, which earlier releases keep and ignore.
+const NAME_PREFIX: &str = "name ";
 const PACK_BYTES_MAX: u64 = 16 << 20;
 const DELTAS_PER_CHECKPOINT: usize = 128;
 /// Each fsync makes a small pack. More than this many are merged.
@@ -255,6 +257,30 @@ impl Briefcase {
     pub fn forget(&mut self, peer: &crate::Peer) {
         if self.bases.remove(&peer.id).is_some() {
             self.base_changes.push(Record::Forget(peer.id.clone()));
+        }
+    }
+
+    /// Whether the briefcase has been synced with a peer.
+    #[must_use]
+    pub fn knows(&self, peer: &crate::Peer) -> bool {
+        self.bases.contains_key(&peer.id)
+    }
+
+    /// The identity of the peer that last had this name.
+    #[must_use]
+    pub fn identity_of(&self, name: &str) -> Option<&str> {
+        str::from_utf8(self.base(&format!("{NAME_PREFIX}{name}"))?).ok()
+    }
+
+    /// Records that with the next commit.
+    pub fn set_identity(&mut self, name: &str, identity: &str) {
+        if self.identity_of(name) != Some(identity) {
+            let key = format!("{NAME_PREFIX}{name}");
+            self.base_changes.extend([
+                Record::Forget(key.clone()),
+                Record::Base(key.clone(), identity.into()),
+            ]);
+            self.bases.insert(key, identity.into());
         }
     }
 

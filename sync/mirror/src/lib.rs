@@ -48,7 +48,7 @@ mod twins;
 pub mod undelete;
 
 pub use base::Base;
-pub use claim::is_claimed_by;
+pub use claim::Claim;
 pub use directory::Directory;
 pub use engine::Engine;
 pub use identity::Identity;

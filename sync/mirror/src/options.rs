@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use polyfs_schema::volume::identity::NamedVolume;
+
 use crate::TreePath;
 
 /// One of a mirror's two trees. It indexes pairs.
@@ -47,9 +49,9 @@ pub struct Options {
     /// Names conflict copies, the temporary directory and the trash, so it must be stable and differ between mirrors
     /// of one tree. Only the first 40 characters count, and all but ASCII letters and digits become `-`.
     pub name: String,
-    /// The name of the left volume. The target records it, and then refuses any other.
-    pub volume: Option<String>,
-    /// Replaces another volume's name in the target instead of failing.
+    /// The left volume. The target records it, and then refuses any that does not inherit from it.
+    pub volume: Option<NamedVolume>,
+    /// Replaces another volume's claim in the target instead of failing.
     pub take_over: bool,
     /// Whether changes also flow from right to left. Otherwise the left is never written.
     pub two_way: bool,

@@ -143,6 +143,11 @@ pub enum Error {
         "the target is a mirror of volume {0}; choose another, or run once with --reset to take it over"
     )]
     Claimed(String),
+    /// The same for another volume that had this one's name.
+    #[error(
+        "the target is a mirror of an earlier volume {0}, which was renamed or removed; mirror that under its new name, choose another target, or run once with --reset to take it over"
+    )]
+    ClaimedByNamesake(String),
     /// The journal failed.
     #[error("cannot save the mirror's state: {0}")]
     Journal(io::Error),

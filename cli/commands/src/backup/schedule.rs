@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use polyfs_access::volume::identity::Identities;
 use polyfs_access::volume::{self, staging};
 use polyfs_backup::{Error, PruneOptions, Repository, Retention};
 use polyfs_cli_support::format::bytes;
@@ -18,6 +19,7 @@ use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use serde::Serialize;
 use serde_json::json;
 
+use super::bearers::Bearers;
 use super::create::{Runner, clip, parse_excludes, tracked};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
 use crate::outcome::{code, failure};
@@ -59,6 +61,11 @@ struct Scheduler<'a> {
     attempts: BTreeMap<VolumeId, Attempt>,
     /// The names in `--volume` that have been reported as missing.
     missing: BTreeSet<&'a str>,
+    bearers: Bearers,
+    /// Whether `bearers` has those that the repository knows.
+    has_read_bearers: bool,
+    /// The volumes that have been reported as renamed.
+    renamed: BTreeSet<VolumeId>,
     /// The period of the last finished verification, and the damage that it found.
     verified: Option<(i64, Option<String>)>,
     /// When the next prune and verification are due. A backup makes them due at once.
@@ -125,6 +132,9 @@ fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
             runner,
             attempts: BTreeMap::new(),
             missing: BTreeSet::new(),
+            bearers: Bearers::default(),
+            has_read_bearers: options.volume.is_empty(),
+            renamed: BTreeSet::new(),
             verified: None,
             maintain_at: None,
             has_failed: false,
@@ -187,13 +197,21 @@ impl Scheduler<'_> {
         let mut reached = Instant::now();
         loop {
             let period = self.interval.period(now());
-            match self.list().await {
-                Ok((volumes, claims)) => {
-                    self.round(volumes, &claims, period).await?;
+            let listed = async {
+                let (volumes, claims) = self.list().await?;
+                anyhow::Ok((
+                    volumes,
+                    claims,
+                    Identities::fetch(&self.runner.access).await?,
+                ))
+            };
+            match listed.await {
+                Ok((volumes, claims, identities)) => {
+                    self.round(volumes, (&claims, &identities), period).await?;
                     reached = Instant::now();
                 }
                 Err(error) if self.options.once || reached.elapsed() >= OUTAGE_MAX => {
-                    return Err(error.into());
+                    return Err(error);
                 }
                 Err(error) => tracing::warn!(%error, "cannot list the volumes; retrying"),
             }
@@ -217,24 +235,14 @@ impl Scheduler<'_> {
     async fn round(
         &mut self,
         mut volumes: Vec<VolumeInfo>,
-        claims: &Claims,
+        (claims, identities): (&Claims, &Identities),
         period: i64,
     ) -> anyhow::Result<()> {
-        let options = self.options;
-        volumes.retain(|it| {
-            staging::shown_phase(&it.record) == Phase::Ready
-                && (options.volume.is_empty()
-                    || options.volume.iter().any(|name| is_named(it, claims, name)))
-        });
-        for name in &options.volume {
-            if volumes.iter().any(|it| is_named(it, claims, name)) {
-                self.missing.remove(name.as_str());
-            } else if self.missing.insert(name) {
-                self.print(
-                    Task::Backup(name),
-                    Err(VolumeError::NotFound(name.clone()).into()),
-                )?;
-            }
+        volumes.retain(|it| staging::shown_phase(&it.record) == Phase::Ready);
+        if !self.options.volume.is_empty() {
+            self.read_bearers().await?;
+            let chosen = self.choose(&volumes, claims, identities)?;
+            volumes.retain(|it| chosen.contains(&it.id));
         }
         self.back_up_due(&volumes, period).await?;
         // Without names, the rules would apply to every volume in the repository.
@@ -247,6 +255,61 @@ impl Scheduler<'_> {
             self.report_problem(&volumes, is_due).await;
         }
         Ok(())
+    }
+
+    /// Tries again in the next round if the target cannot be read. The backups report that.
+    async fn read_bearers(&mut self) -> anyhow::Result<()> {
+        if self.has_read_bearers {
+            return Ok(());
+        }
+        let (remote, passphrase) = self.site.credentials();
+        let (cluster, names) = (self.runner.access.cluster(), self.options.volume.clone());
+        let read = move || match Repository::open(remote, &passphrase) {
+            Err(Error::NotARepository) => Ok(Bearers::default()),
+            opened => Bearers::read(&opened?, cluster, &names),
+        };
+        if let Ok(bearers) = on_thread(&mut self.runner.signals, read).await? {
+            self.bearers.extend(bearers);
+            self.has_read_bearers = true;
+        }
+        Ok(())
+    }
+
+    /// The volumes that `--volume` stands for. Reports a renamed volume, and a name without any, once.
+    fn choose(
+        &mut self,
+        volumes: &[VolumeInfo],
+        claims: &Claims,
+        identities: &Identities,
+    ) -> anyhow::Result<BTreeSet<VolumeId>> {
+        let mut chosen = BTreeSet::new();
+        for name in &self.options.volume {
+            let mut is_found = false;
+            for volume in volumes {
+                if volume.record.name == *name {
+                    self.bearers.add(name, volume.id);
+                } else if !is_named(volume, claims, name) {
+                    if is_claim_name(name) || !self.bearers.includes(name, volume, identities) {
+                        continue;
+                    }
+                    if self.renamed.insert(volume.id) {
+                        output::notice(&format!(
+                            "note: volume {name} is now named {}, and is backed up under that name",
+                            volume.record.name
+                        ));
+                    }
+                }
+                chosen.insert(volume.id);
+                is_found = true;
+            }
+            if is_found {
+                self.missing.remove(name.as_str());
+            } else if self.missing.insert(name) {
+                let error = VolumeError::NotFound(name.clone());
+                self.print(Task::Backup(name), Err(error.into()))?;
+            }
+        }
+        Ok(chosen)
     }
 
     /// A failure takes time, so the volumes that are unavailable or have failed before come last.

@@ -1,9 +1,9 @@
-//! Ends an export, a copy or a backup whose source has an unavailable pool.
+//! Finds out whether a volume has an unavailable pool, and then ends its export, copy or backup.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_access::placement;
+use polyfs_access::placement::{self, Outage};
 use polyfs_cli_support::output;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
@@ -41,6 +41,18 @@ pub(crate) async fn check(access: &ClusterAccess, volume: VolumeId) -> anyhow::R
         Ok(())
     };
     guard(access, volume, available).await
+}
+
+/// The volume's outage, unless it ends within an election.
+pub(crate) async fn lasting(access: &ClusterAccess, volume: VolumeId) -> Option<Outage> {
+    let deadline = Instant::now() + EARLY_TIMEOUT;
+    loop {
+        let outage = placement::outage(access, volume).await?;
+        if Instant::now() >= deadline {
+            return Some(outage);
+        }
+        sleep(EARLY_TIMEOUT / 50).await;
+    }
 }
 
 /// The volumes whose data is unavailable, and since when. With it, a series of backups waits only once for all of them.

@@ -17,6 +17,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::mirror::{MirrorReply, MirrorRequest};
 use polyfs_schema::pool::{Policy, Replicas};
+use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};
 use polyfs_transfer::Totals;
 use serde_json::{Value, json};
@@ -303,7 +304,7 @@ async fn last_pass(
         match succession::begin(plan.access, plan.source.id, new).await {
             Err(CloneError::Mounted(..)) if plan.is_live => sleep(POLL_INTERVAL).await,
             Err(error @ CloneError::Mounted(..)) => {
-                let text = format!("{error}, or add --live to copy it while it is in use");
+                let text = format!("{error}. To copy it while it is in use, add --live");
                 return Err(failure("mounted", text));
             }
             result => break result?,
@@ -319,6 +320,7 @@ async fn last_pass(
 /// Keeps the copy close to the source for as long as that is mounted.
 async fn follow(plan: &Plan<'_>, passes: &mut Passes<'_>) -> anyhow::Result<()> {
     let (mut due, mut last, mut has_asked) = (Instant::now(), None, false);
+    let mut is_waiting = false;
     loop {
         let hosts = match current(plan).await {
             Err(error) if matches!(error.downcast_ref(), Some(VolumeError::Unavailable)) => {
@@ -334,7 +336,20 @@ async fn follow(plan: &Plan<'_>, passes: &mut Passes<'_>) -> anyhow::Result<()> 
             continue;
         }
         let (started, written) = (Instant::now(), passes.written);
-        passes.catch_up().await?;
+        if let Err(error) = passes.catch_up_beside_writers().await {
+            let Some(SnapshotError::Unresponsive(hosts)) = error.downcast_ref() else {
+                return Err(error);
+            };
+            if !std::mem::replace(&mut is_waiting, true) {
+                let (name, hosts) = (&plan.source.record.name, hosts.join(", "));
+                output::notice(&format!(
+                    "waiting for the mounts of volume {name} on {hosts}, which do not respond; release dead ones with `polyfs volume release {name}`"
+                ));
+            }
+            due = Instant::now() + BUSY_PAUSE;
+            continue;
+        }
+        is_waiting = false;
         let took = started.elapsed();
         let is_shrinking = last.replace(took).is_none_or(|last| took < last * 3 / 4);
         if !has_asked && (took < SHORT_PASS || !is_shrinking) {

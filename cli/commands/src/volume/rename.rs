@@ -101,6 +101,9 @@ async fn users(access: &ClusterAccess, found: &VolumeInfo) -> anyhow::Result<Vec
             "the service {service} would create an empty volume {name}"
         ));
     }
+    if access.links().gate().level() >= Some(Level::VOLUME_IDENTITY) {
+        return Ok(users);
+    }
     for token in secure::tokens(access).await? {
         if !token.revoked && token.volume.as_ref() == Some(name) {
             users.push(format!(
@@ -128,7 +131,7 @@ async fn notes(
     }
     if (backups::list(access).await?.iter()).any(|it| it.key.volume == found.id) {
         notes.push(format!(
-            "existing backups keep the name {old}; use {new} in backup commands and schedules"
+            "existing backups keep the name {old}; use {new} in backup commands"
         ));
     }
     Ok(notes)

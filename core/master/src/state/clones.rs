@@ -13,7 +13,7 @@ use polyfs_schema::volume::{
     VolumeOptions, VolumeRecord,
 };
 
-use super::{MasterState, Volume, pools, successors};
+use super::{MasterState, Volume, occupancy, pools, successors};
 use crate::entry::Reply;
 use crate::volume::{Catalog, original_name, replaced_name};
 
@@ -103,7 +103,7 @@ fn create(
     super::retention::check(state, &entry)?;
     let created = state
         .catalog
-        .apply(entry, now, &mut state.header.last_volume, &|_| false)?;
+        .apply(entry, now, &mut state.header.last_volume, false)?;
     if created.id <= before {
         return Err(VolumeError::Exists(created.record.name));
     }
@@ -185,11 +185,7 @@ fn replace(
     if state.catalog.named(&aside).is_some() {
         return Err(VolumeError::Conflict(aside));
     }
-    if state
-        .sessions
-        .values()
-        .any(|it| [old, new].contains(&it.volume) && !it.ended)
-    {
+    if occupancy::is_in_use(state, old) || occupancy::is_in_use(state, new) {
         return Err(VolumeError::Mounted {
             name,
             hosts: alloc::vec::Vec::new(),

@@ -5,14 +5,16 @@ use core::time::Duration;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
-use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeRequest};
+use polyfs_schema::planted;
+use polyfs_schema::volume::{CloneEntry, Setting, VolumeChange, VolumeEntry, VolumeRequest};
 
 use super::{MasterState, writers};
 use crate::entry::Reply;
 use crate::sessions::RETENTION;
+use crate::volume::staged::staged_for;
 
 /// The retention of a session whose mount has no timeout.
-const PATIENT_RETENTION: Duration = Duration::from_secs(3600);
+pub(super) const PATIENT_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Applies `Entry::SetPatient`.
 pub(super) fn set_patient(state: &mut MasterState, session: SessionId, is_on: bool) -> Reply {
@@ -67,27 +69,32 @@ pub fn shorten(retentions: &mut SortedMap<SessionId, Duration>) {
     }
 }
 
-/// The volume whose retained sessions would make `request` fail.
+/// The volume whose retained sessions must end for `request`.
+///
+/// A command does not end the session of an absent mount. The exceptions are the volume that a killed import or copy was filling,
+/// and a cluster that cannot release mounts yet.
 #[must_use]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no other request needs a volume unmounted"
+)]
 pub fn contended_by(state: &MasterState, request: &VolumeRequest) -> Option<VolumeId> {
-    if let VolumeRequest::Propose(VolumeEntry::Change {
-        id,
-        change: VolumeChange::Configure(settings),
-        ..
-    }) = request
-    {
-        let becomes_exclusive =
-            settings.has(Setting::Exclusive) && !writers::is_exclusive(state, *id);
-        return becomes_exclusive.then_some(*id);
-    }
-    // A rename is a restore of a volume that is not removed.
-    if let VolumeRequest::Propose(VolumeEntry::Change {
-        id,
-        change: VolumeChange::Restore(_),
-        ..
-    }) = request
-    {
-        return Some(*id);
-    }
-    writers::must_be_unmounted(request)
+    let can_release = state.level >= Level::OCCUPANTS && !planted!("command_evicts_absent_mount");
+    let id = match request {
+        VolumeRequest::Propose(VolumeEntry::Change { id, change, .. }) => match change {
+            VolumeChange::Configure(new)
+                if new.has(Setting::Exclusive) && !writers::is_exclusive(state, *id) =>
+            {
+                *id
+            }
+            VolumeChange::Remove | VolumeChange::Purge | VolumeChange::Restore(_) => *id,
+            _ => return None,
+        },
+        VolumeRequest::Clone(CloneEntry::Replace { new, .. }) if can_release => *new,
+        VolumeRequest::Clone(CloneEntry::Replace { old, .. } | CloneEntry::Succeed { old, .. }) => {
+            *old
+        }
+        _ => return None,
+    };
+    (!can_release || staged_for(state.catalog.get(id)?).is_some()).then_some(id)
 }

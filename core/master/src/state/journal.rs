@@ -20,6 +20,7 @@ pub(super) enum RecordId {
     Node(NodeId),
     Group(GroupId),
     Session(SessionId),
+    Occupant(SessionId),
     Host(Reporter),
     Tags(NodeId),
     MountClaims(MountId),
@@ -46,6 +47,7 @@ impl MasterState {
             RecordId::Node(id) => Piece::Node(*id, self.nodes.get(id)?.clone()),
             RecordId::Group(id) => Piece::Group(*id, self.groups.get(id)?.clone()),
             RecordId::Session(id) => Piece::Session(*id, self.sessions.get(id)?.clone()),
+            RecordId::Occupant(id) => Piece::Occupant(*id, self.occupants.get(id)?.clone()),
             RecordId::Host(id) => Piece::Host(id.clone(), self.hosts.get(id)?.clone()),
             RecordId::Tags(id) => Piece::Tags(*id, self.tags.get(id)?.clone()),
             RecordId::MountClaims(id) => {
@@ -63,6 +65,7 @@ impl MasterState {
             RecordId::Node(id) => copy(&mut self.nodes, &source.nodes, *id),
             RecordId::Group(id) => copy(&mut self.groups, &source.groups, *id),
             RecordId::Session(id) => copy(&mut self.sessions, &source.sessions, *id),
+            RecordId::Occupant(id) => copy(&mut self.occupants, &source.occupants, *id),
             RecordId::Tags(id) => copy(&mut self.tags, &source.tags, *id),
             RecordId::MountClaims(id) => copy(&mut self.tasks.mounts, &source.tasks.mounts, *id),
             RecordId::Services(id) => {
@@ -88,6 +91,7 @@ impl MasterState {
         swap(&mut self.nodes, &mut other.nodes);
         swap(&mut self.groups, &mut other.groups);
         swap(&mut self.sessions, &mut other.sessions);
+        swap(&mut self.occupants, &mut other.occupants);
         swap(&mut self.hosts, &mut other.hosts);
         swap(&mut self.tags, &mut other.tags);
         swap(&mut self.tasks, &mut other.tasks);

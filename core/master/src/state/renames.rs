@@ -3,11 +3,12 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
-use super::MasterState;
+use super::{MasterState, occupancy};
 use crate::volume::DEFAULT_NAME;
 use crate::volume::staged::staged_for;
 
@@ -35,23 +36,33 @@ pub(super) fn check(
         return Err(VolumeError::IsDefault);
     }
     // A mount opens each new session by name.
-    let mut sessions = state.sessions.values();
-    if sessions.any(|it| it.volume == *id && !it.ended) {
+    if occupancy::is_in_use(state, *id) {
         let hosts = Vec::new();
         return Err(VolumeError::Mounted { name, hosts });
     }
     Ok(Some(name))
 }
 
-/// Moves the records of the volume's mirrors to its new name, and returns the event.
-pub(super) fn finish(state: &mut MasterState, previous: String, name: &str) -> Action {
-    let keys = state.mirrors.keys().filter(|it| it.volume == previous);
-    for mut key in Vec::from_iter(keys.cloned()) {
-        if let Some(record) = state.mirrors.remove(&key) {
-            key.volume = name.into();
+/// Files the records of a volume's mirrors under its current label, so that the next volume of that name does not inherit
+/// them. `previous` is the label before the entry. They go with the volume's purge.
+pub(super) fn move_mirrors(state: &mut MasterState, id: VolumeId, previous: &str, is_rename: bool) {
+    if state.level < Level::VOLUME_IDENTITY && !is_rename {
+        return;
+    }
+    let label = state.catalog.get(id).map(|it| it.label(id));
+    let records = state
+        .mirrors
+        .extract_if(.., |key, _| key.volume == previous);
+    for (mut key, record) in Vec::from_iter(records) {
+        if let Some(label) = &label {
+            key.volume.clone_from(label);
             state.mirrors.insert(key, record);
         }
     }
+}
+
+/// The event of a rename.
+pub(super) fn event(previous: String, name: &str) -> Action {
     Action::VolumeRenamed {
         volume: Name(name.into()),
         previous: Name(previous),
@@ -60,7 +71,8 @@ pub(super) fn finish(state: &mut MasterState, previous: String, name: &str) -> A
 
 #[cfg(test)]
 mod tests {
-    use polyfs_schema::ids::VolumeId;
+    use polyfs_schema::mirror::{MirrorKey, MirrorMode, MirrorRecord, MirrorReport};
+    use polyfs_schema::time::Timestamp;
     use polyfs_schema::volume::VolumeRecord;
 
     use super::super::tests::bootstrapped;
@@ -81,6 +93,46 @@ mod tests {
             panic!("unexpected reply")
         };
         result.map(|(_, record)| record.revision)
+    }
+
+    #[test]
+    fn the_record_of_a_mirror_follows_its_volume_until_the_purge() {
+        let state = &mut bootstrapped();
+        let VolumeRecord {
+            name, quota, root, ..
+        } = VolumeRecord::plain("a".into());
+        state.apply(Entry::Volume(VolumeEntry::Create { name, quota, root }));
+        let id = state.header.last_volume;
+        let key = MirrorKey {
+            volume: "a".into(),
+            target: "s3://bucket".into(),
+        };
+        let report = MirrorReport {
+            mode: MirrorMode::OneWay,
+            host: "host".into(),
+            identity: None,
+            pending: 0,
+            skipped: 0,
+            error: None,
+        };
+        let record = MirrorRecord {
+            runner: None,
+            report,
+            reported: Timestamp::default(),
+            synced: None,
+        };
+        state.mirrors.insert(key, record);
+        for (revision, (next, label)) in (1..).zip([
+            (VolumeChange::Activate, Some("a")),
+            (VolumeChange::Restore("b".into()), Some("b")),
+            (VolumeChange::Remove, Some("b+removed-2")),
+            (VolumeChange::Restore("c".into()), Some("c")),
+            (VolumeChange::Purge, Some("c+purging-2")),
+            (VolumeChange::Forget, None),
+        ]) {
+            change(state, (id, revision), next).unwrap();
+            assert!(state.mirrors.keys().map(|it| it.volume.as_str()).eq(label));
+        }
     }
 
     #[test]

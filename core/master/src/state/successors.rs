@@ -10,7 +10,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{CloneRecord, Phase, VolumeError};
 
-use super::MasterState;
+use super::{MasterState, occupancy, writers};
 
 /// The volume that `id` is to replace. Unlike an unfinished clone, a successor can be mounted.
 pub(super) fn original(state: &MasterState, id: VolumeId) -> Option<VolumeId> {
@@ -45,11 +45,7 @@ pub(super) fn register(
         return Err(VolumeError::Conflict(name));
     }
     // A region may accept the writes of an ended session until the master forgets it.
-    if state
-        .sessions
-        .values()
-        .any(|it| it.volume == old && !(it.ended && it.read_only))
-    {
+    if occupancy::is_in_use(state, old) || writers::writable(state, old).next().is_some() {
         let hosts = Vec::new();
         return Err(VolumeError::Mounted { name, hosts });
     }

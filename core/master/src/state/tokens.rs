@@ -84,6 +84,7 @@ fn revoke(state: &mut MasterState, key: PublicKey, at: Timestamp) -> Reply {
         token.revoked = Some(at);
         for session in token.sessions.clone() {
             state.apply_entry(Entry::EndSession { session });
+            state.apply_entry(Entry::SetOccupant(session, None));
         }
         let token = Name(key.to_string());
         state.record_admin_event(&Action::TokenRevoked { token });
@@ -130,6 +131,14 @@ pub fn rights(state: &MasterState, key: PublicKey, session: Option<SessionId>) -
         token.sessions.contains(&id) && state.sessions.get(&id).is_some_and(|it| !it.ended)
     };
     (is_valid && session.is_none_or(is_own)).then_some(token.rights)
+}
+
+/// The current name of a valid token's volume, unless that is removed.
+#[must_use]
+pub fn volume_name(state: &MasterState, key: PublicKey) -> Option<&str> {
+    let id = rights(state, key, None)?.volume;
+    let (name, _) = state.volumes.iter().find(|(_, it)| it.id == id)?;
+    Some(name)
 }
 
 /// The token's sessions whose end not every region has recorded yet.

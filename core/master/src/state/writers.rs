@@ -13,12 +13,10 @@ use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::security::PublicKey;
-use polyfs_schema::volume::{
-    CloneEntry, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRequest,
-};
+use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeError};
 use polyfs_schema::writer::{OpenWriter, WriterEpoch, WriterRefusal};
 
-use super::{MasterState, Session, tokens};
+use super::{MasterState, Session, occupancy, tokens};
 use crate::entry::Reply;
 
 /// What a request says about its mount's epoch.
@@ -67,31 +65,11 @@ pub fn is_exclusive(state: &MasterState, volume: VolumeId) -> bool {
         && state.catalog.settings(volume).has(Setting::Exclusive)
 }
 
-/// A volume's writable sessions that have not ended.
-pub fn live(state: &MasterState, volume: VolumeId) -> impl Iterator<Item = SessionId> {
-    let live = writable(state, volume).filter(|(_, session)| !session.ended);
-    live.map(|(id, _)| id)
-}
-
-/// The volume that must have no session for `request` to succeed.
-#[must_use]
-pub const fn must_be_unmounted(request: &VolumeRequest) -> Option<VolumeId> {
-    if let VolumeRequest::Propose(VolumeEntry::Change {
-        id,
-        change: VolumeChange::Remove | VolumeChange::Purge,
-        ..
-    })
-    | VolumeRequest::Clone(
-        CloneEntry::Replace { old: id, .. } | CloneEntry::Succeed { old: id, .. },
-    ) = request
-    {
-        return Some(*id);
-    }
-    None
-}
-
 /// A volume's writable sessions that some region may still accept.
-fn writable(state: &MasterState, volume: VolumeId) -> impl Iterator<Item = (SessionId, &Session)> {
+pub(super) fn writable(
+    state: &MasterState,
+    volume: VolumeId,
+) -> impl Iterator<Item = (SessionId, &Session)> {
     let all = state.sessions.iter().map(|(id, session)| (*id, session));
     all.filter(move |(_, session)| session.volume == volume && !session.read_only)
 }
@@ -165,10 +143,12 @@ pub(super) fn admitted(
             adopted: None,
         };
         state.catalog.set_writer_epoch(volume, epoch);
+        // The earlier writers are fenced.
+        occupancy::remove_ended(state, |it| it.volume == volume);
     }
 }
 
-/// The epoch that begins if `entry` makes a volume exclusive. It adopts the live writer, and fences disconnected ones.
+/// The epoch that begins if `entry` makes a volume exclusive. It adopts the writer that uses the volume, and fences any other.
 pub(super) fn adoption(
     state: &MasterState,
     entry: &VolumeEntry,
@@ -187,7 +167,7 @@ pub(super) fn adoption(
     let Some(record) = state.catalog.get(*id).filter(|_| is_turned_on) else {
         return Ok(None);
     };
-    let mut writers = live(state, *id);
+    let mut writers = occupancy::writers(state, *id);
     let adopted = writers.next();
     if writers.next().is_some() {
         // Hosts are not replicated: the master that responds adds them.

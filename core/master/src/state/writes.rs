@@ -69,6 +69,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Clone(id, _) => (0x1c, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Patient(id) => (0x3d, id.0.to_be_bytes().to_vec()),
+        Piece::Occupant(id, _) => (0x7a, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Token(key, _) => (0x10, key.0.to_vec()),
         Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),

@@ -51,6 +51,13 @@ pub fn original_name(name: &str, id: VolumeId) -> String {
     format!("{name:.200}.before-copy-{}", id.0)
 }
 
+/// Whether a volume still has the name that it got when a restore or a copy replaced it.
+#[must_use]
+pub fn is_replaced(name: &str, id: VolumeId) -> bool {
+    let suffixes = [replaced_name("", id), original_name("", id)];
+    suffixes.iter().any(|it| name.ends_with(it))
+}
+
 /// The result of an accepted entry.
 pub(crate) struct Outcome {
     pub(crate) id: VolumeId,
@@ -342,7 +349,7 @@ impl Catalog {
         entry: VolumeEntry,
         now: Timestamp,
         last: &mut VolumeId,
-        is_mounted: &dyn Fn(VolumeId) -> bool,
+        is_mounted: bool,
     ) -> Result<Outcome, VolumeError> {
         let new = |name, quota, root| VolumeRecord {
             name,
@@ -377,7 +384,7 @@ impl Catalog {
                 id,
                 revision,
                 change,
-            } => self.change(id, revision, &change, now, is_mounted(id)),
+            } => self.change(id, revision, &change, now, is_mounted),
         }?;
         if outcome.record.phase.is_live() {
             for other in self
@@ -620,9 +627,7 @@ mod tests {
         fn apply(&mut self, entry: VolumeEntry) -> Result<Outcome, VolumeError> {
             self.last = self.last.max(VolumeId::DEFAULT);
             self.catalog
-                .apply(entry, Timestamp::default(), &mut self.last, &|_| {
-                    self.is_mounted
-                })
+                .apply(entry, Timestamp::default(), &mut self.last, self.is_mounted)
         }
 
         fn create(&mut self, salt: u64) -> VolumeId {

@@ -13,7 +13,9 @@ pub mod staged;
 mod sweep;
 mod tree_copy;
 
-pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, VOLUMES_MAX, original_name, replaced_name};
+pub use catalog::{
+    Catalog, DEFAULT_NAME, RETENTION, VOLUMES_MAX, is_replaced, original_name, replaced_name,
+};
 pub use expiry::Expiry;
 pub use ledger::UsageLedger;
 pub use policy::resolve_policy;

@@ -55,9 +55,9 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::MapSince { .. }
             | MasterRequest::MountHealth(MountHealthRequest::Report(_))
             | MasterRequest::Stats => Permission::Granted,
-            MasterRequest::Operator(admin::Request::Token(TokenRequest::Rights {
-                token, ..
-            })) if *token == key => Permission::Granted,
+            MasterRequest::Operator(admin::Request::Token(
+                TokenRequest::Rights { token, .. } | TokenRequest::VolumeName(token),
+            )) if *token == key => Permission::Granted,
             MasterRequest::Status
             | MasterRequest::TypedStatus
             | MasterRequest::MountHealth(MountHealthRequest::List)

@@ -108,6 +108,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &scripted::BACKUP_TREE,
     &scripted::POLICY_COMMANDS,
     &scripted::COPY_COMMANDS,
+    &scripted::VOLUME_IDENTITY,
     &exclusive::EXCLUSIVE,
     &scripted::DATABASE_OPTIONS,
     &scripted::DATABASE_SIGNALS,

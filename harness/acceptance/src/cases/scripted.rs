@@ -182,6 +182,8 @@ table! {
             "creating and deleting 1,000 local volumes leaves no region behind";
         COPY_COMMANDS = "copy-commands", 900, "volume_copies.py commands",
             "a copy resumes or is cancelled, and mirrors keep their history through copies and renames";
+        VOLUME_IDENTITY = "volume-identity", 900, "volume_identity.py commands",
+            "an absent mount keeps its volume in use, and nothing passes to the next volume of a name";
         COPY_KILLS = "copy-kills", 900, "volume_copies.py kills",
             "a live copy is killed at every step under a writer, and the trees end equal";
         COPY_OUTAGE = "copy-outage", 1800, "volume_copies.py outage 10000 2000",

@@ -73,5 +73,11 @@ fn a_volume_that_was_recreated_under_the_same_name_is_refused() {
             .iter()
             .any(|it| matches!(it, Output::Refused { .. }))
     );
+    let close = MasterRequest::CloseSession {
+        session: SessionId(2),
+    };
+    let closes =
+        |it: &Output| matches!(it, Output::SendMaster { request, .. } if *request == close);
+    assert!(outputs.iter().any(closes), "the other volume stays in use");
     assert!(is_denied(&mut net));
 }

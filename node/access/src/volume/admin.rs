@@ -459,6 +459,9 @@ pub(super) async fn request<R: Runtime>(
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
                 return Err(match request.level() {
+                    _ if matches!(request, VolumeRequest::Release(..)) => {
+                        VolumeError::ReleaseUnsupported
+                    }
                     _ if request.sets_timeout() => VolumeError::TimeoutUnsupported,
                     _ if request.turns_on(Setting::Notify) => VolumeError::NotifyUnsupported,
                     _ if request.turns_on(Setting::RootSnapshotDir) => {

@@ -43,7 +43,7 @@ pub enum CloneError {
     )]
     Exists(String),
     /// A restore found sessions on these hosts.
-    #[error("volume {0} or one of its snapshots is mounted on {hosts}; unmount it there first (a crashed mount expires after 10 s)", hosts = .1.join(", "))]
+    #[error("volume {0} or one of its snapshots is mounted on {hosts}; unmount it there first, or release a dead mount with `polyfs volume release {0}`", hosts = .1.join(", "))]
     Mounted(String, Vec<String>),
     /// The copy has not advanced for a minute, or for 6 s on a full cluster.
     #[error(

@@ -9,6 +9,8 @@ pub mod clones;
 pub mod declarations;
 pub mod erasure;
 pub mod history;
+pub mod identity;
+pub mod occupants;
 pub mod policy;
 pub mod schedule;
 pub mod space;

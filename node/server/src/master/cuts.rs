@@ -16,11 +16,25 @@ use crate::master::volume_view::VolumeView;
 /// A snapshot is dropped when its sender has not asked for this long.
 const ABANDONED: Duration = Duration::from_secs(3);
 
+/// What a snapshot does about a writer whose session is retained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IfAbsent {
+    EndSession,
+    Fail,
+}
+
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) cut: Cut,
+    if_absent: IfAbsent,
+    /// When its sender last asked.
+    asked: Instant,
+}
+
 /// The snapshots that one master is taking.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts {
-    /// Each with the time at which its sender last asked.
-    pub(super) running: SortedMap<VolumeId, (Cut, Instant)>,
+    pub(super) running: SortedMap<VolumeId, Running>,
     /// Sessions whose mounts have closed them, and so send nothing more.
     closed: BTreeSet<SessionId>,
 }
@@ -37,10 +51,16 @@ impl Cuts {
         self.closed.contains(&session)
     }
 
+    /// The volumes on which a snapshot waits for the end of every retained session.
+    pub(super) fn contended(&self) -> impl Iterator<Item = VolumeId> {
+        let all = self.running.iter();
+        all.filter(|(_, it)| it.if_absent == IfAbsent::EndSession)
+            .map(|(id, _)| *id)
+    }
+
     /// Drops abandoned snapshots. Returns the entries that abort them, and those of earlier masters.
     pub(super) fn expire(&mut self, now: Instant, state: &MasterState) -> Vec<SnapshotEntry> {
-        self.running
-            .retain(|_, (_, asked)| now.since(*asked) < ABANDONED);
+        self.running.retain(|_, it| now.since(it.asked) < ABANDONED);
         let idle = state
             .snapshots
             .iter()
@@ -60,7 +80,7 @@ impl Cuts {
         now: Instant,
         state: &MasterState,
         hosts: &VolumeView,
-        new: &NewSnapshot,
+        (new, if_absent): (&NewSnapshot, IfAbsent),
         seed: u64,
     ) -> Vec<CutAction> {
         if state
@@ -70,12 +90,13 @@ impl Cuts {
         {
             return vec![CutAction::Done(Err(SnapshotError::NoVolume))];
         }
-        self.running
-            .retain(|_, (_, asked)| now.since(*asked) < ABANDONED);
-        let (cut, asked) = self
-            .running
-            .entry(new.volume)
-            .or_insert_with(|| (Cut::new(new.clone(), seed, now), now));
+        self.running.retain(|_, it| now.since(it.asked) < ABANDONED);
+        let Running { cut, asked, .. } =
+            self.running.entry(new.volume).or_insert_with(|| Running {
+                cut: Cut::new(new.clone(), seed, now),
+                if_absent,
+                asked: now,
+            });
         if cut.request() != new {
             return Vec::from_iter(
                 state
@@ -91,10 +112,16 @@ impl Cuts {
             &state.snapshots,
             &writers(state, new.volume, &self.closed),
         );
+        let is_done = matches!(actions.last(), Some(CutAction::Done(_)));
+        let awaits_absent = cut.awaited().any(|it| hosts.retained.contains(&it));
+        if if_absent == IfAbsent::Fail && awaits_absent && !is_done {
+            let failure = SnapshotError::Unresponsive(Vec::new());
+            actions.push(CutAction::Done(Err(failure)));
+        }
         if let Some(CutAction::Done(result)) = actions.last_mut() {
             if let Err(SnapshotError::Unresponsive(late)) = result {
                 late.extend(SortedSet::from_iter(
-                    cut.awaited().map(|it| hosts.host(it).to_owned()),
+                    cut.awaited().map(|it| hosts.host(state, it).to_owned()),
                 ));
             }
             self.running.remove(&new.volume);
@@ -111,9 +138,7 @@ impl Cuts {
     ) -> Vec<CutAction> {
         let writers = writers(state, volume, &self.closed);
         let running = self.running.get_mut(&volume);
-        running.map_or_else(Vec::new, |(cut, _)| {
-            cut.step(now, &state.snapshots, &writers)
-        })
+        running.map_or_else(Vec::new, |it| it.cut.step(now, &state.snapshots, &writers))
     }
 }
 

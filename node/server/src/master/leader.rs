@@ -219,7 +219,7 @@ impl<R: Runtime> MasterLeader<R> {
     pub(super) fn expired_sessions(&self, wanted: Option<VolumeId>) -> Option<Vec<SessionId>> {
         self.under_term(|term, now| {
             let (sessions, term_state) = (&mut term.sessions, &mut term.term_state);
-            let contended = Vec::from_iter(term_state.cuts.running.keys().copied().chain(wanted));
+            let contended = Vec::from_iter(term_state.cuts.contended().chain(wanted));
             let state = self.state()?;
             let mut retentions = courtesy::retentions(&state, &contended);
             // Absent mounts keep deleted files, and hold back the feature level.

@@ -12,6 +12,7 @@ mod hosts;
 pub(crate) mod leader;
 mod mirrors;
 mod mount_health;
+mod occupants;
 mod pools;
 mod read_rounds;
 pub(crate) mod session_ends;
@@ -48,7 +49,7 @@ use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
 use polyfs_schema::typed_reasons::CommandOutcome;
-use polyfs_schema::volume::VolumeRequest;
+use polyfs_schema::volume::{VolumeReply, VolumeRequest};
 use polyfs_schema::writer::WriterRefusal;
 
 use crate::context::Context;
@@ -189,9 +190,9 @@ impl<R: Runtime> Master<R> {
             MasterRequest::SetPatient {
                 session,
                 is_patient,
-            } => self.set_patient(session, is_patient).await,
+            } => self.set_patient(session, is_patient, &mount.address).await,
             MasterRequest::CloseSession { session } => {
-                self.end(session).await?;
+                self.close(session).await?;
                 let state = self.leader.state()?;
                 self.leader
                     .with_term(|term_state, _| term_state.cuts.close(session, &state));
@@ -233,7 +234,7 @@ impl<R: Runtime> Master<R> {
             }
             MasterRequest::JoinCopyOnly(joiner) => self.join(Entry::JoinCopyOnly(joiner)).await,
             MasterRequest::Operator(request) => self
-                .operate(token, request)
+                .operate(token, &mount.address, request)
                 .await
                 .map(MasterReply::Operator),
         }
@@ -312,6 +313,7 @@ impl<R: Runtime> Master<R> {
     async fn operate(
         self: &Arc<Self>,
         token: Option<PublicKey>,
+        peer: &str,
         request: Request,
     ) -> Option<Answer> {
         // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
@@ -331,6 +333,12 @@ impl<R: Runtime> Master<R> {
         }
         let state = self.leader.state()?;
         match request {
+            Request::Volume(VolumeRequest::Release(volume, scope)) => {
+                let users = occupants::demand(&self.leader, volume, scope, peer)?;
+                self.end_expired(None).await?;
+                let hosts = occupants::release(&self.leader, users).await?;
+                Some(Answer::Volume(VolumeReply::Released(hosts)))
+            }
             Request::Volume(request) => {
                 if let Some(volume) = courtesy::contended_by(&state, &request) {
                     self.end_expired(Some(volume)).await?;
@@ -447,7 +455,12 @@ impl<R: Runtime> Master<R> {
         })
     }
 
-    async fn set_patient(&self, session: SessionId, is_patient: bool) -> Option<MasterReply> {
+    async fn set_patient(
+        &self,
+        session: SessionId,
+        is_patient: bool,
+        peer: &str,
+    ) -> Option<MasterReply> {
         self.leader.read_index().await?;
         let state = self
             .leader
@@ -457,6 +470,7 @@ impl<R: Runtime> Master<R> {
             let entry = Entry::SetPatient(session, is_patient);
             self.leader.propose(entry).await?;
         }
+        occupants::set(&self.leader, session, is_patient.then_some(peer)).await?;
         Some(MasterReply::PatientSet)
     }
 
@@ -486,6 +500,21 @@ impl<R: Runtime> Master<R> {
     /// Ends a session: in group 0 first, then in every region.
     async fn end(self: &Arc<Self>, session: SessionId) -> Option<()> {
         self.leader.propose(Entry::EndSession { session }).await?;
+        self.leader.stop_renewing(session);
+        self.ends.notify();
+        Some(())
+    }
+
+    /// As [`Self::end`], for a mount that has unmounted. One log entry also removes its occupant, so no delayed report adds it again.
+    async fn close(self: &Arc<Self>, session: SessionId) -> Option<()> {
+        if self.leader.state()?.level < Level::OCCUPANTS {
+            return self.end(session).await;
+        }
+        let entries = [
+            Entry::EndSession { session },
+            Entry::SetOccupant(session, None),
+        ];
+        self.leader.propose_dated(&entries).await?;
         self.leader.stop_renewing(session);
         self.ends.notify();
         Some(())

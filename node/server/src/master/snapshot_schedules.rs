@@ -12,6 +12,7 @@ use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::snapshot::{SnapshotEntry, SnapshotError, SnapshotReply};
 use polyfs_schema::time::Timestamp;
 
+use super::cuts::IfAbsent;
 use super::snapshots::{create, propose};
 use crate::master::leader::MasterLeader;
 
@@ -52,7 +53,10 @@ async fn turn<R: Runtime>(
     let expired = Scheduler::expired(&state.catalog, &state.snapshots).into_iter();
     let removals = join_all(expired.map(|id| propose(master, SnapshotEntry::Remove(id))));
     let (replies, _) = join(
-        join_all(due.iter().map(|new| create(master, new))),
+        join_all(
+            due.iter()
+                .map(|new| create(master, new, IfAbsent::EndSession)),
+        ),
         removals,
     )
     .await;

@@ -21,6 +21,7 @@ use polyfs_schema::snapshot::{
     SnapshotRequest, VolumeEra,
 };
 
+use crate::master::cuts::IfAbsent;
 use crate::master::leader::MasterLeader;
 
 /// A create gets `Pending` after this long, well before its sender's timeout.
@@ -68,7 +69,8 @@ pub(super) async fn respond<R: Runtime>(
 ) -> Option<SnapshotReply> {
     let state = master.state().filter(|it| it.level >= Level::SNAPSHOTS)?;
     Some(match request {
-        SnapshotRequest::Create(new) => create(master, &new).await?,
+        SnapshotRequest::Create(new) => create(master, &new, IfAbsent::EndSession).await?,
+        SnapshotRequest::CreateUnlessAbsent(new) => create(master, &new, IfAbsent::Fail).await?,
         SnapshotRequest::List(volume) => SnapshotReply::List(
             state
                 .snapshots
@@ -108,7 +110,7 @@ pub(super) async fn respond<R: Runtime>(
                     .cuts
                     .running
                     .get_mut(&volume)?
-                    .0
+                    .cut
                     .ack(session, notice, ok);
                 Some(term_state.cuts.step(now.mono, &state, volume))
             })?;
@@ -148,17 +150,20 @@ pub(super) async fn respond<R: Runtime>(
 pub(super) async fn create<R: Runtime>(
     master: &Arc<MasterLeader<R>>,
     new: &NewSnapshot,
+    if_absent: IfAbsent,
 ) -> Option<SnapshotReply> {
     let runtime = master.context.runtime();
     let (deadline, seed) = (runtime.now().mono + RESPOND_WITHIN, runtime.random());
     while runtime.now().mono < deadline {
         // The state is read under the lock, so that no step sees an older one than the step before.
         let actions = master.with_term(|term_state, now| {
-            Some(
-                term_state
-                    .cuts
-                    .poll(now.mono, &*master.state()?, &term_state.volumes, new, seed),
-            )
+            Some(term_state.cuts.poll(
+                now.mono,
+                &*master.state()?,
+                &term_state.volumes,
+                (new, if_absent),
+                seed,
+            ))
         })??;
         if let Some(result) = perform(master, actions) {
             return Some(SnapshotReply::Snapshot(result));
@@ -202,9 +207,9 @@ async fn remove<R: Runtime>(
         let state = master.state()?;
         for holder in &state.snapshots.get(id)?.holders {
             users.push(match *holder {
-                Holder::Session(session) => {
-                    master.with_term(|it, _| format!("a mount on {}", it.volumes.host(session)))?
-                }
+                Holder::Session(session) => master.with_term(|it, _| {
+                    format!("a mount on {}", it.volumes.host(&state, session))
+                })?,
                 Holder::Volume(clone) => {
                     format!("the clone {}", state.catalog.get(clone)?.label(clone))
                 }

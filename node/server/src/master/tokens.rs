@@ -22,6 +22,9 @@ pub(super) async fn respond<R: Runtime>(
         TokenRequest::Rights { token, session } => {
             TokenResponse::Rights(tokens::rights(state, token, session))
         }
+        TokenRequest::VolumeName(token) => {
+            TokenResponse::VolumeName(tokens::volume_name(state, token).map(Into::into))
+        }
         TokenRequest::Create(_) if state.level < Level::VOLUMES => {
             return refuse(polyfs_access::security::LEVEL_TOO_LOW.into());
         }

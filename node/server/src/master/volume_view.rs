@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_master::space::SpaceLedger;
+use polyfs_master::state::occupancy::{self, Contacts};
 use polyfs_master::state::{MasterState, writers};
 use polyfs_master::volume::UsageLedger;
 use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::request::Space;
 use polyfs_schema::volume::{VolumeError, VolumeInfo, VolumeRecord, VolumeReply};
 
@@ -20,7 +22,8 @@ pub(crate) struct VolumeView {
     map_version: u64,
     pub(super) space: SpaceLedger,
     pub(super) hosts: SortedMap<SessionId, String>,
-    /// These sessions do not count as mounts: agents start a successor only when a volume has no writer.
+    pub(super) contacts: Contacts,
+    /// These sessions do not count as writers: agents start a successor only when a volume has no writer.
     pub(super) retained: BTreeSet<SessionId>,
 }
 
@@ -35,21 +38,26 @@ impl VolumeView {
         }
     }
 
-    /// `None` until the session has renewed with this master, because hosts are not replicated.
-    pub(crate) fn known_host(&self, session: SessionId) -> Option<&str> {
-        self.hosts.get(&session).map(String::as_str)
+    /// `None` until the session has renewed with this master, unless it is an occupant's: other hosts are not replicated.
+    pub(crate) fn known_host<'a>(
+        &'a self,
+        state: &'a MasterState,
+        session: SessionId,
+    ) -> Option<&'a str> {
+        let recorded = state.occupants.get(&session).map(|it| &it.host);
+        self.hosts.get(&session).or(recorded).map(String::as_str)
     }
 
-    pub(crate) fn host(&self, session: SessionId) -> &str {
-        self.known_host(session).unwrap_or("an unknown host")
+    pub(crate) fn host<'a>(&'a self, state: &'a MasterState, session: SessionId) -> &'a str {
+        self.known_host(state, session).unwrap_or("an unknown host")
     }
 
     fn mounts(&self, state: &MasterState, volume: VolumeId) -> Vec<String> {
-        let live = state
-            .sessions
-            .iter()
-            .filter(|(id, it)| it.volume == volume && !it.ended && !self.retained.contains(id));
-        let hosts = live.map(|(id, _)| self.host(*id));
+        // Below that level a command ends the retained sessions that are in its way.
+        let counts =
+            |id: &SessionId| state.level >= Level::OCCUPANTS || !self.retained.contains(id);
+        let users = occupancy::users(state, volume).filter(counts);
+        let hosts = users.map(|id| self.host(state, id));
         SortedSet::from_iter(hosts)
             .into_iter()
             .map(String::from)
@@ -79,7 +87,7 @@ impl VolumeView {
             !it.read_only && !it.ended && writers::is_exclusive(state, it.volume)
         });
         let live = live.filter(|(id, _)| !self.retained.contains(id));
-        let hosts = live.map(|(id, it)| (it.volume, self.host(*id).to_owned()));
+        let hosts = live.map(|(id, it)| (it.volume, self.host(state, *id).to_owned()));
         VolumeReply::Writers(hosts.compact_collect())
     }
 
@@ -92,8 +100,8 @@ impl VolumeView {
         if let Err(VolumeError::SeveralWriters { name, hosts }) = &mut result
             && let Some(volume) = state.volumes.get(name)
         {
-            let live = writers::live(state, volume.id);
-            *hosts = live.map(|id| self.host(id).to_owned()).collect();
+            let writers = occupancy::writers(state, volume.id);
+            *hosts = writers.map(|id| self.host(state, id).to_owned()).collect();
         }
         VolumeReply::Changed(result.map(|(id, record)| self.describe(state, id, &record)))
     }

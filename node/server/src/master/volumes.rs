@@ -3,7 +3,6 @@
 //! Throughout, `None` means that the caller must retry, usually because this node is not the master.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +21,8 @@ use polyfs_schema::volume::{
 };
 use polyfs_schema::writer::WriterRefusal;
 
-use super::pools;
 use super::volume_view::Changed;
+use super::{occupants, pools};
 use crate::master::leader::MasterLeader;
 use crate::master::volume_view::VolumeView;
 
@@ -41,17 +40,11 @@ fn with_view<R: Runtime, T>(
     })
 }
 
-/// Records contact with a session's mount, and its host. A peer without a network address runs on the master's host.
+/// Records contact with a session's mount, and its host.
 pub(super) fn note_host<R: Runtime>(master: &MasterLeader<R>, session: SessionId, peer: &str) {
-    let own = master.context.address();
-    let host = match peer.parse::<SocketAddr>() {
-        Ok(address) => address.ip().to_canonical().to_string(),
-        Err(_) => own
-            .rsplit_once(':')
-            .map_or(&own[..], |(host, _)| host)
-            .to_owned(),
-    };
-    with_view(master, |view, _, _| {
+    let host = occupants::host_of(master, peer);
+    with_view(master, |view, _, now| {
+        view.contacts.record(now, session);
         view.retained.remove(&session);
         view.hosts.insert(session, host)
     });
@@ -63,8 +56,10 @@ pub(super) fn writer_refused<R: Runtime>(
     mut refusal: WriterRefusal,
 ) -> Option<MasterReply> {
     if let WriterRefusal::Held { session, host, .. } = &mut refusal {
-        *host = with_view(master, |view, _, _| {
-            view.known_host(*session).unwrap_or_default().to_owned()
+        *host = with_view(master, |view, state, _| {
+            view.known_host(state, *session)
+                .unwrap_or_default()
+                .to_owned()
         })?;
     }
     Some(MasterReply::WriterRefused(refusal))
@@ -134,7 +129,9 @@ async fn execute<R: Runtime>(
         VolumeRequest::Settings(session) => {
             with_view(master, |_, state, _| settings(state, session))
         }
-        VolumeRequest::Clone(polyfs_schema::clone::CloneEntry::Progress(..)) => None,
+        // The master service handles a release, because that ends sessions.
+        VolumeRequest::Clone(polyfs_schema::clone::CloneEntry::Progress(..))
+        | VolumeRequest::Release(..) => None,
         VolumeRequest::Clone(entry) => {
             let Reply::VolumeChanged(result) = master.propose_dated(&[Entry::Clone(entry)]).await?
             else {
@@ -342,6 +339,7 @@ pub(super) async fn maintain<R: Runtime>(master: Arc<MasterLeader<R>>) {
             start_copiers(&master);
             has_cleaner = has_cleaner || super::snapshot_cleanup::start_if_needed(&master);
             has_scheduler = has_scheduler || super::snapshot_schedules::start_if_needed(&master);
+            occupants::expire(&master).await;
             maintain_once(&master, &mut expiry, &mut purge).await;
         }
     }

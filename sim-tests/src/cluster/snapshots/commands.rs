@@ -10,7 +10,7 @@ use polyfs_model::snapshots::Command;
 use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::snapshot::SnapshotError;
-use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
+use polyfs_schema::volume::{ReleaseScope, Setting, VolumeError, VolumeOptions};
 
 use crate::cluster::POLL_INTERVAL;
 
@@ -80,6 +80,11 @@ async fn attempt(
             drop(clones::create(access, name, Some(snapshot), new, &|_| ()).await?)
         }
         Command::Purge => {
+            // A mount that crashed keeps the volume in use.
+            if let Ok(found) = volume::find(access, name).await {
+                let scope = ReleaseScope::AllHosts;
+                drop(volume::occupants::release_expired(access, found.id, scope).await);
+            }
             let id = volume::remove(access, name, true).await?.id;
             while volume::list(access).await?.iter().any(|it| it.id == id) {
                 access.runtime().sleep(POLL_INTERVAL).await;

@@ -19,7 +19,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, RenameMode, Reply};
-use polyfs_schema::volume::{Quota, Usage, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_schema::volume::{Quota, ReleaseScope, Usage, VolumeError, VolumeInfo, VolumeOptions};
 
 use crate::cluster::{POLL_INTERVAL, programs};
 use crate::file::{self, File};
@@ -338,6 +338,8 @@ impl Tenant {
             match retry(|| volume::remove(&self.access, &self.volume.record.name, now)).await {
                 // An unmount during an outage leaves its session to expire.
                 Err(VolumeError::Mounted { .. }) => {
+                    let (id, scope) = (self.volume.id, ReleaseScope::AllHosts);
+                    drop(volume::occupants::release_expired(&self.access, id, scope).await);
                     self.access.runtime().sleep(POLL_INTERVAL).await
                 }
                 Err(VolumeError::NotFound(_)) if now => return,

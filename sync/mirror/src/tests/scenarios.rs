@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+use polyfs_schema::volume::identity::{NamedVolume, VolumeIdentity};
+
 use super::{Pair, contents, hint, path};
 use crate::{
     Attributes, CONTROL_DIR, Error, Observer, Remote, Scope, Side, conformance,
@@ -468,14 +470,34 @@ fn deletions_stay_withheld_after_a_restart() {
     assert_eq!(pair.sync().removed, [0, 1]);
 }
 
+/// A one-way mirror of a volume with one file, which holds its name.
+fn of_volume(name: &str, id: u32) -> Pair {
+    let mut pair = Pair::new(false, Traits::default());
+    pair.options.volume = Some(NamedVolume {
+        name: name.into(),
+        identity: VolumeIdentity::parse(&format!("1-{id}-{id}")).unwrap(),
+    });
+    pair.left.put("f", name.as_bytes());
+    pair
+}
+
+#[test]
+fn a_target_stays_with_a_renamed_volume() {
+    let [mut first, mut namesake] = [2, 3].map(|id| of_volume("a", id));
+    namesake.right = first.right.clone();
+    // The claim of release 0.4.0 has only a name.
+    first.right.put(".polyfs-mirror/a.volume", b"");
+    first.sync();
+    let refusal = || namesake.start().round(Scope::Full, &()).err();
+    assert!(matches!(refusal(), Some(Error::ClaimedByNamesake(_))));
+    first.options.volume.as_mut().unwrap().name = "b".into();
+    first.sync();
+    assert!(matches!(refusal(), Some(Error::Claimed(name)) if name == "b"));
+}
+
 #[test]
 fn another_volume_needs_consent_to_use_a_target() {
-    let [first, mut second] = ["a", "b"].map(|name| {
-        let mut pair = Pair::new(false, Traits::default());
-        pair.options.volume = Some(name.into());
-        pair.left.put("f", name.as_bytes());
-        pair
-    });
+    let (first, mut second) = (of_volume("a", 2), of_volume("b", 3));
     let is_refused = |pair: &Pair, owner: &str| matches!(pair.start().round(Scope::Full, &()), Err(Error::Claimed(name)) if name == owner);
     second.right = first.right.clone();
     first.sync();

@@ -17,7 +17,7 @@ use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::SESSION_TERM;
-use polyfs_schema::snapshot::{Holder, SnapshotInfo, VolumeEra};
+use polyfs_schema::snapshot::{Holder, SnapshotError, SnapshotInfo, VolumeEra};
 use polyfs_schema::volume::{Setting, VolumeInfo};
 use polyfs_threads::unblock;
 use polyfs_transfer::volume::{Progress, Updater};
@@ -181,6 +181,18 @@ impl<'a> Passes<'a> {
 
     /// Makes the tree equal to the named snapshot, or to a new one.
     pub(super) async fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.catch_up_with(snapshot::create).await
+    }
+
+    /// The same for a live copy, which repeats it and so must not cost an absent writer its session. It fails instead.
+    pub(super) async fn catch_up_beside_writers(&mut self) -> anyhow::Result<()> {
+        self.catch_up_with(snapshot::create_unless_absent).await
+    }
+
+    async fn catch_up_with(
+        &mut self,
+        take: impl AsyncFnOnce(&ClusterAccess, VolumeId, &str) -> Result<SnapshotInfo, SnapshotError>,
+    ) -> anyhow::Result<()> {
         if let Some(named) = &self.plan.named {
             let is_repeated = self.target.replace(named.clone()).is_some();
             return self.pass(is_repeated).await;
@@ -191,7 +203,7 @@ impl<'a> Passes<'a> {
         self.save().await?;
         let (access, source) = (self.plan.access, self.plan.source.id);
         let name = staged::snapshot_name(self.staged, access.runtime().random());
-        self.target = Some(snapshot::create(access, source, &name).await?);
+        self.target = Some(take(access, source, &name).await?);
         step("snapshot taken");
         self.pass(false).await
     }

@@ -1,0 +1,108 @@
+//! The table of `polyfs volume list` and `show`.
+
+use std::collections::BTreeMap;
+
+use polyfs_access::placement::{self, Outage};
+use polyfs_access::volume::staging::shown_phase;
+use polyfs_cli_support::format::{bytes, table, utc};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::volume::VolumeInfo;
+
+use super::{Listing, exact_size, limits, metadata_mode};
+use crate::cluster::ClusterAccess;
+use crate::policy;
+use crate::space::incomplete_note;
+
+/// The state that is shown for a volume whose data cannot be read.
+pub(super) const UNAVAILABLE: &str = "unavailable";
+
+pub(super) async fn to_table(access: &ClusterAccess, listing: &Listing) -> String {
+    let outages = match listing.volumes.iter().any(|it| it.id.follows_a_pool()) {
+        true => placement::outages(access, listing.settings.level).await,
+        false => BTreeMap::new(),
+    };
+    render(listing, &outages)
+}
+
+fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, Outage>) -> String {
+    // Scripts read the released columns by position.
+    let shows_access = volumes.iter().any(|it| settings.is_exclusive(it.id));
+    let mut headers = vec![
+        "name",
+        "state",
+        "used",
+        "size limit",
+        "files",
+        "file limit",
+        "metadata",
+        "erasure after",
+        "mounted on",
+    ];
+    headers.extend(shows_access.then_some("access"));
+    let mut spaces = volumes.iter().filter_map(|it| settings.space_of(it.id));
+    let shows_snapshots = spaces.any(|it| it.snapshot_bytes > 0 || it.snapshot_limit.is_some());
+    if shows_snapshots {
+        headers.extend(["snapshots", "snapshot limit"]);
+    }
+    let shows_policy = volumes
+        .iter()
+        .any(|it| settings.policies.contains_key(&it.id));
+    headers.extend(shows_policy.then_some("policy"));
+    let shows_claim = volumes
+        .iter()
+        .any(|it| settings.claims.contains_key(&it.id));
+    let shows_timeout = volumes
+        .iter()
+        .any(|it| settings.timeout_text(it.id).is_some());
+    let mut all_headers = headers.clone();
+    all_headers.extend(shows_claim.then_some("claim"));
+    all_headers.extend(shows_timeout.then_some("timeout"));
+    let mut table = table(&all_headers);
+    for VolumeInfo {
+        id,
+        record,
+        usage,
+        mounts,
+    } in volumes
+    {
+        let state = match record.phase.purge_at() {
+            Some(at) => format!("removed, kept until {}", utc(at)),
+            None if record.phase.is_live() && outages.contains_key(id) => UNAVAILABLE.into(),
+            None => shown_phase(record).word().into(),
+        };
+        let [size, files] = limits(record.quota);
+        let mut row = vec![
+            record.label(*id),
+            state,
+            bytes(usage.bytes),
+            size,
+            usage.files.to_string(),
+            files,
+            metadata_mode(settings, *id).into(),
+            settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
+            mounts.join(", "),
+        ];
+        row.extend(shows_access.then(|| settings.access_text(*id)));
+        if let Some(space) = settings.space_of(*id).filter(|_| shows_snapshots) {
+            row.push(bytes(space.snapshot_bytes));
+            row.push(space.snapshot_limit.map_or("none".into(), exact_size));
+        }
+        if shows_policy {
+            row.resize(headers.len() - 1, String::new());
+            row.push(
+                settings
+                    .policies
+                    .get(id)
+                    .map_or("none".into(), policy::to_text),
+            );
+        }
+        row.resize(headers.len(), String::new());
+        row.extend(settings.claims.get(id).map(|it| it.name.clone()));
+        if shows_timeout {
+            row.resize(all_headers.len() - 1, String::new());
+            row.push(settings.timeout_text(*id).unwrap_or("default".into()));
+        }
+        table.add_row(row);
+    }
+    table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))
+}
