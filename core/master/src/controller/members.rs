@@ -87,7 +87,10 @@ impl Plan<'_, '_> {
         // A voter on a copy-only node can have no successor there. It keeps its place until another node takes the vote.
         let replaceable = lost
             .iter()
-            .filter(|held| !(held.votes() && self.survey.nodes[held.site].is_copy_only))
+            .filter(|held| {
+                !(held.votes() && self.survey.nodes[held.site].is_copy_only)
+                    || planted!("failed_copy_only_voter_dropped")
+            })
             .filter(|held| should_replace(info, leader, held));
         // The leader goes last, so that its successor is healthy.
         let replaceable = replaceable.map(|held| held.replica);

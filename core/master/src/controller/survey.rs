@@ -454,6 +454,7 @@ impl<'a> Survey<'a> {
         let known = placed.map(|it| &self.nodes[it.site]).filter(keeps_vote);
         match unplaced {
             0 => known.count(),
+            _ if planted!("failed_copy_only_voter_dropped") => known.count(),
             _ => (known.count() + unplaced).min(self.nodes.iter().filter(keeps_vote).count()),
         }
     }

@@ -21,8 +21,8 @@ use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
     appends, backup, copies, copy_only, courtesy, database, default_metadata, dormancy, exclusive,
-    import, locks, lost_pool, maintenance, notifications, outage, pools, takeover, task_claims,
-    walk,
+    import, locks, lost_pool, maintenance, notifications, occupants, outage, pools, reused_names,
+    takeover, task_claims, walk,
 };
 
 /// These bound the cost of a run.
@@ -114,6 +114,9 @@ pub(super) const ACTIONS: &[Action] = actions![
     copy_only::convert,     Some(Feature::CopyOnlyNodes), 1, 0, false;
     notifications::follow,  Some(Feature::Notifications), 2, 0, true;
     task_claims::start_task, Some(Feature::TaskClaims), 2, 0, false;
+    occupants::leave,       Some(Feature::Occupants), 1, 0, false;
+    reused_names::reuse,    Some(Feature::ReusedNames), 1, 0, true;
+    copy_only::fail_voter,  Some(Feature::FailedVoters), 1, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.

@@ -1,12 +1,12 @@
 //! The admin commands, repeated as an operator would while the cluster is unavailable. Each panics if it keeps failing.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
 use std::time::Duration;
 
 use polyfs_access::tolerance::{Depth, assess};
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
-use polyfs_access::volume::{self, declarations, erasure, staging, succession};
+use polyfs_access::volume::{self, declarations, erasure, occupants, staging, succession};
 use polyfs_access::{Access, fsck, rollback, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::tolerance::Tolerance;
@@ -24,7 +24,7 @@ use polyfs_schema::task::{TaskReply, TaskRequest};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::SpaceStatus;
-use polyfs_schema::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_schema::volume::{Quota, ReleaseScope, Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
 
 /// Longer than any fault, and than the sessions of crashed mounts.
@@ -35,6 +35,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Admin {
     world: World,
     process: RefCell<Process>,
+    /// How many commands have drained or removed a node. Only those may lower the number of voters.
+    pub(super) removals: Cell<usize>,
 }
 
 impl Admin {
@@ -43,6 +45,7 @@ impl Admin {
         Self {
             world: bed.world().clone(),
             process: process.into(),
+            removals: Cell::new(0),
         }
     }
 
@@ -51,7 +54,7 @@ impl Admin {
         self.process.swap(&Self::start(bed).process);
     }
 
-    async fn retry<A, T, E, F>(
+    pub(super) async fn retry<A, T, E, F>(
         &self,
         command: &str,
         arguments: A,
@@ -78,6 +81,9 @@ impl Admin {
     }
 
     pub(super) async fn order(&self, order: Order) -> Answer {
+        if matches!(order, Order::Drain { .. } | Order::Remove { .. }) {
+            self.removals.update(|it| it + 1);
+        }
         let send = |access, order| async move {
             let answer = status::operate(&access, &Request::Order(order)).await;
             answer.ok_or("the master is unreachable")
@@ -264,8 +270,12 @@ impl Admin {
     }
 
     pub(super) async fn remove_volume(&self, name: &str) {
-        let remove =
-            |access, name: String| async move { volume::remove(&access, &name, false).await };
+        let remove = |access, name: String| async move {
+            if let Ok(found) = volume::find(&access, &name).await {
+                release_crashed(&access, found.id).await?;
+            }
+            volume::remove(&access, &name, false).await
+        };
         self.retry("volume remove", name.to_owned(), remove).await;
     }
 
@@ -280,6 +290,7 @@ impl Admin {
         let rename = |access, (id, name): (VolumeId, String)| async move {
             let all = volume::list(&access).await?;
             let found = all.iter().find(|it| it.id == id).expect("it is live");
+            release_crashed(&access, id).await?;
             volume::rename(&access, found, &name).await
         };
         self.retry("volume rename", (id, name.to_owned()), rename)
@@ -288,7 +299,10 @@ impl Admin {
 
     /// The last steps of `volume copy` without a new name.
     pub(super) async fn replace_by_copy(&self, old: VolumeId, new: VolumeId) {
-        let begin = |access, (old, new)| async move { succession::begin(&access, old, new).await };
+        let begin = |access, (old, new)| async move {
+            release_crashed(&access, old).await?;
+            succession::begin(&access, old, new).await
+        };
         let original = self.retry("volume copy", (old, new), begin).await;
         let finish = |access, (original, new): (VolumeInfo, VolumeId)| async move {
             succession::finish(&access, &original, new).await
@@ -303,6 +317,7 @@ impl Admin {
             let Some(found) = all.iter().find(|it| it.id == id) else {
                 return Ok(());
             };
+            release_crashed(&access, id).await?;
             volume::remove(&access, &found.record.name, true).await?;
             Err(VolumeError::Exists(found.record.name.clone()))
         };
@@ -407,6 +422,7 @@ impl Admin {
     /// Returns the volume that has replaced `old`.
     pub(super) async fn restore(&self, old: VolumeId, name: &str, snapshot: &str) -> VolumeInfo {
         let restore = |access, (old, name, snapshot): (VolumeId, String, String)| async move {
+            release_crashed(&access, old).await?;
             match volume::find(&access, &name).await? {
                 replaced if replaced.id != old => Ok(replaced),
                 _ => clones::restore(&access, &name, &snapshot, &|_| ()).await,
@@ -446,6 +462,12 @@ impl Admin {
         };
         self.retry("fsck", (), audit).await
     }
+}
+
+/// The run has unmounted the volume, so only mounts that it has crashed can keep it in use.
+async fn release_crashed(access: &Access<SimRuntime>, id: VolumeId) -> Result<(), VolumeError> {
+    let released = occupants::release_expired(access, id, ReleaseScope::AllHosts).await;
+    released.map(drop)
 }
 
 /// Whether a policy was refused because of another volume that reads the same data.

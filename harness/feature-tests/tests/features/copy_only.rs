@@ -2,23 +2,28 @@
 
 use std::rc::Rc;
 
+use futures::future::join;
 use polyfs_master::entry::Role;
 use polyfs_master::state::MasterState;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::request::Space;
+use polyfs_sim_tests::cluster::Fault;
 
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::pools::replicas_max;
 use super::scripted::check_reaching;
+use super::voters::Voters;
 use super::workload::{SMALL, Workload};
 
 /// It has no tag, so no policy depends on it.
 const MACHINE: usize = 0;
 /// Covers the moves of all its replicas.
 const CONVERGENCE_SECONDS: u64 = 120;
+/// By then the master would have replaced the replicas of a failed disk.
+const REPLACEMENT_MS: usize = 45_000;
 
 pub(super) async fn convert(workload: &mut Workload) {
     let cluster = Rc::clone(&workload.cluster);
@@ -55,6 +60,29 @@ pub(super) async fn convert(workload: &mut Workload) {
     cluster.journal.mark("copy-only node absent");
     restart(&cluster, false);
     cluster.settle().await;
+}
+
+/// A copy-only node keeps its votes where no other node can take them, also after its disk has failed a sync.
+pub(super) async fn fail_voter(workload: &mut Workload) {
+    let cluster = Rc::clone(&workload.cluster);
+    if cluster.bed.machines().len() > 3 || cluster.has(Feature::SharedMachines) {
+        return;
+    }
+    cluster.settle().await;
+    let voters = Voters::count(&cluster);
+    restart(&cluster, true);
+    cluster.sleep_ms(5_000).await;
+    join(
+        cluster.bed.inject(Fault::SyncFails, MACHINE),
+        edit(workload),
+    )
+    .await;
+    cluster.sleep_ms(REPLACEMENT_MS).await;
+    voters.check(&cluster);
+    edit(workload).await;
+    restart(&cluster, false);
+    cluster.settle().await;
+    cluster.journal.mark("copy-only voter failed");
 }
 
 fn restart(cluster: &Cluster, is_copy_only: bool) {
@@ -113,6 +141,18 @@ fn a_copy_only_node_keeps_only_copies_and_a_copy_takes_over_a_name() {
             convert(workload).await;
             super::copies::replace(workload).await;
             super::copies::rename(workload).await;
+            workload.verify_all().await;
+            workload.unmount_all().await;
+        })
+    });
+}
+
+#[test]
+fn a_failed_sync_on_a_copy_only_node_lowers_no_number_of_voters() {
+    check_reaching(&[], 3, &["copy-only voter failed"], |workload| {
+        Box::pin(async {
+            workload.create_volume("data", false, false).await;
+            fail_voter(workload).await;
             workload.verify_all().await;
             workload.unmount_all().await;
         })

@@ -48,6 +48,9 @@ pub(super) enum Feature {
     Encryption,
     Notifications,
     TaskClaims,
+    Occupants,
+    ReusedNames,
+    FailedVoters,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -94,6 +97,9 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Encryption, 35),
     (Feature::Notifications, 30),
     (Feature::TaskClaims, 30),
+    (Feature::Occupants, 30),
+    (Feature::ReusedNames, 30),
+    (Feature::FailedVoters, 25),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -336,10 +342,31 @@ pub(super) const MARKS: &Table = &[
             "recovered with pools",
         ],
     ),
-    ("copies", &["volume renamed", "volume replaced by a copy"]),
+    (
+        "copies",
+        &[
+            "volume renamed",
+            "volume replaced by a copy",
+            "name reused after a rename",
+            "name reused after a removal",
+        ],
+    ),
+    (
+        "occupants",
+        &[
+            "commands refused for a retained session",
+            "commands refused after the session's end",
+            "absent mount returned",
+            "absent mount released",
+        ],
+    ),
     (
         "copy-only nodes",
-        &["copy-only node absent", "copy-only node held copies"],
+        &[
+            "copy-only node absent",
+            "copy-only node held copies",
+            "copy-only voter failed",
+        ],
     ),
     ("default metadata", &["volume deferred by default"]),
     (

@@ -26,6 +26,7 @@ use super::feature::{self, Feature};
 use super::journal::Journal;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
+use super::voters::Voters;
 use super::workload::{INLINE, SEALABLE, SMALL, Workload};
 use super::{actions, maintenance, pools, recovery, unequal_disks};
 
@@ -228,9 +229,11 @@ async fn work(workload: &mut Workload) {
     let mut actions = actions::draw(&cluster, false);
     let mut rounds = if cluster.has(Feature::Recover) { 1 } else { 2 };
     while let Some(first) = actions.pop() {
+        let voters = Voters::count(&cluster);
         if !(first.tolerates_faults && rounds > 0 && cluster.one_in(8)) {
             tracing::info!("== {}", first.name);
             (first.run)(workload).await;
+            voters.check(&cluster);
             continue;
         }
         rounds -= 1;
@@ -256,6 +259,7 @@ async fn work(workload: &mut Workload) {
         };
         join(faults, meanwhile).await;
         cluster.settle().await;
+        voters.check(&cluster);
     }
     for fault in cluster.bed.faults() {
         cluster.journal.mark(match fault {
@@ -274,9 +278,11 @@ async fn restart_and_verify(workload: &mut Workload) {
     let cluster = Rc::clone(&workload.cluster);
     tracing::info!("all nodes lose power and restart");
     let nodes = (0..cluster.bed.machines().len()).collect();
+    let voters = Voters::count(&cluster);
     cluster.bed.cut_power(&nodes).await;
     cluster.bed.restart_stopped();
     cluster.settle().await;
+    voters.check(&cluster);
     workload.verify_all().await;
     workload.unmount_all().await;
     let deadline = cluster.world().now() + Duration::from_secs(90);
