@@ -15,8 +15,6 @@ const SECONDS: u64 = 15;
 const LIMIT: Duration = Duration::from_secs(900);
 /// The checker has 10 s for 10,000 calls, reading them included.
 const CHECK_TIME_PER_CALL: Duration = Duration::from_millis(1);
-/// The kinds of access that only `cargo xtask nightly` exercises.
-const NIGHTLY_KINDS: &str = "rwf-append,append-fcntl,write-only,store-during-write,write-during-truncate,read-into-map,copytruncate";
 
 /// Registers while nodes die, over TLS.
 pub(super) const KILL: TestCase = TestCase {
@@ -60,7 +58,7 @@ pub(super) const EXERCISER: TestCase = TestCase {
 
 fn exercise(context: &Context) -> Result<Measurement> {
     let mut command = process::command(jepsen::build(&context.root, &context.target)?);
-    command.args(["exercise", "--seconds", "40", "--exclude", NIGHTLY_KINDS]);
+    command.args(["exercise", "--seconds", "40"]);
     command.arg("--binary").arg(&context.binary);
     command.arg("--out").arg(context.scratch.join("out"));
     let output = process::check("the exerciser", &mut command, LIMIT)?;
