@@ -255,7 +255,7 @@ impl Fault {
     pub(super) fn alarms(self) -> &'static [&'static str] {
         match self {
             Self::SyncFails | Self::AllSyncsFail | Self::Rot => &[
-                "std::io::error::Error",
+                "io::error::Error",
                 "IOFlushed error",
                 "raft stopped",
                 "from RaftCore",
