@@ -54,9 +54,9 @@ impl State {
         Ok(Self(parent.join(format!("{direction}-{unique:032x}"))))
     }
 
-    /// Whether a mirror has synchronised with this state, and has not been forgotten.
-    pub(crate) fn has_journal(&self) -> bool {
-        self.0.join(JOURNAL).exists()
+    /// Whether a mirror has synchronised any path with this state. A run that was refused leaves an empty journal.
+    pub(crate) fn has_paths(&self) -> bool {
+        !self.base().is_ok_and(|it| it.is_empty())
     }
 
     /// Whether this machine has restored the same volume from the same target.

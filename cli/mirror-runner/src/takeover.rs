@@ -23,18 +23,18 @@ pub(crate) fn is_allowed(
         return Ok(false);
     };
     let has_own_name = claim.has_name(&options.volume);
-    if has_own_name && state.follows_restore() && !state.has_journal() {
+    if has_own_name && state.follows_restore() && !state.has_paths() {
         return Ok(true);
     } else if claim.identity.is_some() {
         return Ok(false);
     } else if !has_own_name {
         return Ok(state.volume_names().iter().any(|it| claim.has_name(it)));
-    } else if state.has_journal() {
+    } else if state.has_paths() {
         return Ok(false);
     }
     for (other, _) in connection.unrelated_volumes()? {
         let history = connection.block_on(history(connection.access(), other.id))?;
-        if State::locate(options, &history, target)?.has_journal() {
+        if State::locate(options, &history, target)?.has_paths() {
             return Err(Error::ClaimedByNamesake(options.volume.clone()).into());
         }
     }

@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 from backups import KEY
+from testkit import processes
 from testkit.checks import passed
 from testkit.cluster import Cluster, main, mount_at, polyfs, run
 from testkit.commands import sh, stop
@@ -35,9 +36,7 @@ def absent_writer(cluster: Cluster) -> None:
     tree.put("file", b"old")
     run("snapshot create db@before")
     run("volume release db", 1, "are alive")
-    keeper = cluster.mounts["db"].pid
-    tasks = Path(f"/proc/{keeper}/task").glob("*/children")
-    [worker] = [int(it) for task in tasks for it in task.read_text().split()]
+    worker = processes.worker(cluster.mounts["db"].pid)
     copy = start("db --live")
     await_line(copy, "the copy is ready")
     os.kill(worker, signal.SIGSTOP)

@@ -354,10 +354,10 @@ async fn follow(plan: &Plan<'_>, passes: &mut Passes<'_>) -> anyhow::Result<()> 
         let is_shrinking = last.replace(took).is_none_or(|last| took < last * 3 / 4);
         if !has_asked && (took < SHORT_PASS || !is_shrinking) {
             output::notice(&format!(
-                "the copy is ready, and its last pass took {} s. Unmount volume {} on {}, and mount it again when this command has ended",
+                "the copy is ready, and its last pass took {} s. Unmount volume {name} on {}, or release a dead mount with `polyfs volume release {name}`. Mount it again when this command has ended",
                 took.as_secs() + 1,
-                plan.source.record.name,
-                hosts.join(", ")
+                hosts.join(", "),
+                name = plan.source.record.name,
             ));
             has_asked = true;
         }
