@@ -18,6 +18,7 @@ use polyfs_schema::volume::Setting;
 use super::copy_pace::CopyPacer;
 use super::disk_lookups::DiskLookups;
 use super::file::{FileState, SyncWaiter};
+use super::handle_table::HandleTable;
 use super::leader_table::Leaders;
 use super::pending_read::PendingRead;
 use super::positions::ConfirmedPositions;
@@ -95,7 +96,7 @@ pub(crate) struct ContentCache {
     pub(super) idle_pages: SortedMap<Ino, (u64, Fence)>,
     /// Until then, writes leave future times as they are, because a region did not set them back.
     pub(super) redate_after: Instant,
-    pub(super) handles: SortedMap<Handle, OpenHandle>,
+    pub(super) handles: HandleTable,
     pub(super) reads: SortedMap<u64, PendingRead>,
     pub(crate) positions: ConfirmedPositions,
     pub(super) leaders: Leaders,
@@ -194,15 +195,13 @@ impl ContentCache {
     pub(super) fn lost_bytes(&mut self, ino: Ino, error: FsError) {
         self.barriers.record_loss(ino);
         self.unsaved.touch(ino);
-        for opened in self.handles.values_mut() {
-            if opened.ino == ino {
-                opened.error.get_or_insert(error);
-                if opened.flags.write {
-                    opened.error_at_close.get_or_insert(error);
-                    opened.out_of_space |= is_out_of_space(error);
-                }
+        self.handles.update(ino, |_, opened| {
+            opened.error.get_or_insert(error);
+            if opened.flags.write {
+                opened.error_at_close.get_or_insert(error);
+                opened.out_of_space |= is_out_of_space(error);
             }
-        }
+        });
         // A file whose creation was lost is never opened again, so a full table must make room.
         if self.unreported.len() >= UNREPORTED_MAX {
             self.unreported.pop_last();
@@ -213,7 +212,8 @@ impl ContentCache {
     /// The files with an error that a later call will report, possibly repeated.
     pub(crate) fn failed_files(&self) -> impl Iterator<Item = Ino> {
         let has_failed = |it: &&OpenHandle| it.revoked || it.error.or(it.error_at_close).is_some();
-        let open = self.handles.values().filter(has_failed).map(|it| &it.ino);
+        let open = self.handles.iter().map(|(_, it)| it);
+        let open = open.filter(has_failed).map(|it| &it.ino);
         open.chain(self.unreported.keys())
             .chain(self.barriers.incomplete.iter())
             .copied()
@@ -259,15 +259,6 @@ impl ContentCache {
         }
     }
 
-    /// Recomputes `dirty_bytes` after overlapping extents were merged.
-    pub(super) fn recount(&mut self) {
-        self.dirty_bytes = self
-            .by_ino
-            .values()
-            .map(|file| file.back.dirty.len() + file.back.in_flight.len())
-            .sum();
-    }
-
     pub(crate) fn forget_leaders(&mut self) {
         self.leaders = Leaders::default();
     }
@@ -302,8 +293,7 @@ impl ContentCache {
             .by_ino
             .get(&ino)
             .is_some_and(|file| file.opens > 0 || !file.is_idle());
-        let lists = |opened: &OpenHandle| opened.directory && opened.ino == ino;
-        used || tasks.opens_this(ino) || self.handles.values().any(lists)
+        used || tasks.opens_this(ino) || self.handles.of(ino).any(|it| it.directory)
     }
 
     /// Checks that a handle permits a read or write.
@@ -315,7 +305,7 @@ impl ContentCache {
     ) -> Result<(), FsError> {
         let opened = self
             .handles
-            .get(&handle)
+            .get(handle)
             .filter(|opened| opened.ino == ino && !opened.directory)
             .ok_or(FsError::BadHandle)?;
         if opened.revoked {
@@ -331,15 +321,13 @@ impl ContentCache {
 
     /// Whether locks on a handle's file were lost since it was opened.
     pub(super) fn is_revoked(&self, by: Option<Handle>) -> bool {
-        let opened = by.and_then(|by| self.handles.get(&by));
+        let opened = by.and_then(|by| self.handles.get(by));
         opened.is_some_and(|opened| opened.revoked)
     }
 
     /// Fails all further I/O through the handles of a file whose locks were lost: their holders assume exclusive access.
     pub(crate) fn revoke_handles(&mut self, ino: Ino) {
-        for opened in self.handles.values_mut() {
-            opened.revoked |= opened.ino == ino;
-        }
+        self.handles.update(ino, |_, opened| opened.revoked = true);
         // Without a lease, no write-back starts when the job ends.
         let lease = &mut self.file(ino).lease;
         (lease.held, lease.lapsed, lease.recall) = (None, None, None);
@@ -348,11 +336,11 @@ impl ContentCache {
     /// Takes the pending write-back error of one handle, or of all the file's handles if `by` is `None`.
     pub(super) fn take_error(&mut self, ino: Ino, by: Option<Handle>) -> Option<FsError> {
         let mut error = None;
-        for (handle, opened) in &mut self.handles {
-            if opened.ino == ino && by.is_none_or(|by| by == *handle) {
+        self.handles.update(ino, |handle, opened| {
+            if by.is_none_or(|by| by == handle) {
                 error = opened.error.take().or(error);
             }
-        }
+        });
         if error.is_some() {
             self.unreported.remove(&ino);
             self.unsaved.touch(ino);
@@ -363,7 +351,7 @@ impl ContentCache {
 
     /// The same for a directory handle of a crashed worker, which has no state here.
     pub(super) fn take_inherited_error(&mut self, ino: Ino, by: Handle) -> Option<FsError> {
-        if self.handles.contains_key(&by) {
+        if self.handles.get(by).is_some() {
             return None;
         }
         let error = self.unreported.remove(&ino)?;
@@ -380,7 +368,7 @@ impl ContentCache {
     /// Fails one write(2) after each refusal for lack of space, unless fsync has reported it. Otherwise a program that writes
     /// until it gets an error would never stop.
     pub(super) fn check_space(&mut self, handle: Handle) -> Result<(), FsError> {
-        let Some(opened) = self.handles.get_mut(&handle) else {
+        let Some(opened) = self.handles.get_mut(handle) else {
             return Ok(());
         };
         let is_due = core::mem::take(&mut opened.out_of_space);
@@ -389,7 +377,7 @@ impl ContentCache {
 
     /// Takes the error that close(2) has yet to report.
     pub(super) fn take_error_at_close(&mut self, handle: Handle) -> Option<FsError> {
-        let opened = self.handles.get_mut(&handle)?;
+        let opened = self.handles.get_mut(handle)?;
         opened.error_at_close.take()
     }
 

@@ -454,10 +454,12 @@ fn repeat_job(files: &mut ContentCache, ino: Ino, finish: Finish, begun: bool) {
             // It was due, and still is.
             file.back.wanted = file.back.wanted.max(upto);
             let in_flight = file.back.in_flight.take();
+            let before = file.back.dirty.len() + in_flight.len();
             for (offset, piece) in in_flight.pieces() {
                 file.back.dirty.put_under(offset, piece.clone());
             }
-            files.recount();
+            let overlap = before - file.back.dirty.len();
+            files.dirty_bytes -= overlap;
         }
         Finish::Call(call) => {
             if begun {

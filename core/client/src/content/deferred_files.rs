@@ -18,7 +18,7 @@ pub(crate) fn open(cx: &mut ContentContext<'_>, ino: Ino, flags: OpenFlags) -> H
 
 /// The flags of a usable handle of this file.
 pub(crate) fn flags(files: &ContentCache, ino: Ino, handle: Handle) -> Option<OpenFlags> {
-    let opened = files.handles.get(&handle)?;
+    let opened = files.handles.get(handle)?;
     (opened.ino == ino && !opened.directory && !opened.revoked).then_some(opened.flags)
 }
 
@@ -33,8 +33,8 @@ pub(crate) fn needs_barrier(files: &ContentCache, ino: Ino) -> bool {
     let may_map = || {
         files
             .handles
-            .values()
-            .any(|it| it.ino == ino && it.flags.read && it.flags.write)
+            .of(ino)
+            .any(|it| it.flags.read && it.flags.write)
     };
     files.barriers.incomplete.contains(&ino)
         || files

@@ -37,13 +37,13 @@ pub(crate) fn is_awaiting_sync(files: &ContentCache, id: CallId) -> bool {
 }
 
 pub(crate) fn file_of(files: &ContentCache, handle: Handle) -> Option<Ino> {
-    files.handles.get(&handle).map(|it| it.ino)
+    files.handles.get(handle).map(|it| it.ino)
 }
 
 /// Fails all further I/O through a handle, and returns its file. The kernel may write a mapping's pages through any handle
 /// of the file, so all of those are refused.
 pub(crate) fn revoke(files: &mut ContentCache, handle: Handle) -> Option<Ino> {
-    let opened = files.handles.get_mut(&handle)?;
+    let opened = files.handles.get_mut(handle)?;
     opened.revoked = true;
     let (ino, can_map) = (opened.ino, opened.flags.read);
     if can_map {

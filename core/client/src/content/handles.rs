@@ -273,7 +273,7 @@ pub(crate) fn write_back_for_next_holder(cx: &mut ContentContext<'_>, ino: Ino) 
 
 /// Releases a handle after its last descriptor is closed.
 pub(crate) fn release(cx: &mut ContentContext<'_>, handle: Handle) {
-    let Some(opened) = cx.files.handles.remove(&handle) else {
+    let Some(opened) = cx.files.handles.remove(handle) else {
         return;
     };
     if opened.directory {

@@ -23,6 +23,7 @@ pub(super) mod follow_up;
 mod fsync_predictor;
 pub(super) mod grant;
 mod group_commit;
+mod handle_table;
 pub(super) mod handles;
 mod inode;
 pub(super) mod io;

@@ -89,7 +89,7 @@ pub(crate) fn confirm_empty(files: &mut ContentCache, ino: Ino) {
 pub(crate) fn keeps_pages(files: &ContentCache, now: Now, handle: Handle) -> bool {
     let file = files
         .handles
-        .get(&handle)
+        .get(handle)
         .filter(|opened| !opened.directory)
         .and_then(|opened| files.by_ino.get(&opened.ino));
     file.is_some_and(|file| file.pages.proven && file.shows(now.mono))
@@ -107,7 +107,7 @@ fn is_valid_until(files: &ContentCache, tasks: &Tasks, ino: Ino, until: Instant)
 
 /// A call through a handle proves that the kernel has completed the open.
 pub(super) fn on_handle_used(files: &mut ContentCache, handle: Handle) {
-    if let Some(opened) = files.handles.get(&handle)
+    if let Some(opened) = files.handles.get(handle)
         && let Some(file) = files.by_ino.get_mut(&opened.ino)
         && file.pages.generation == opened.generation
     {

@@ -25,7 +25,7 @@ const NOTICES_MAX: usize = 1 << 20;
 pub(super) fn fail_waiting(cx: &mut ContentContext<'_>, call: &ContentCall, error: FsError) {
     if let ContentCall::SetSize { reply, .. } = call
         && let Some(Reply::Opened(handle) | Reply::Created(_, handle)) = reply
-        && let Some(opened) = cx.files.handles.remove(handle)
+        && let Some(opened) = cx.files.handles.remove(*handle)
     {
         cx.files.file(opened.ino).closed(opened.flags);
     }

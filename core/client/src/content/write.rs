@@ -50,7 +50,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     else {
         unreachable!("the caller tells these apart");
     };
-    let opened = cx.files.handles.get(handle);
+    let opened = cx.files.handles.get(*handle);
     let flags = opened.map(|it| it.flags).unwrap_or_default();
     let (now, wall) = (
         cx.env.now.mono,

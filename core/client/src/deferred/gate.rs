@@ -302,7 +302,7 @@ fn prepare_close(
     owner: Option<LockOwner>,
 ) -> u64 {
     ownership::seal(layer, cx, ino);
-    let unlocks = owner.is_some_and(|owner| cx.locks.lock_holders().contains(&(ino, owner)));
+    let unlocks = owner.is_some_and(|owner| cx.locks.strongest(ino, owner).is_some());
     if unlocks { layer.queue.last() } else { 0 }
 }
 

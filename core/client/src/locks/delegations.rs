@@ -80,6 +80,8 @@ pub(crate) struct Delegations {
     threshold: u32,
     /// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
     private: Option<SortedMap<Ino, Locks<LockOwner>>>,
+    /// The file of the last call on them.
+    last_private: Option<Ino>,
     /// Files on which a local call has released or weakened a lock. Their waiters have yet to be woken.
     freed: SortedSet<Ino>,
 }
@@ -102,7 +104,14 @@ impl Delegations {
     /// Decides where a lock call runs.
     pub(crate) fn route(&mut self, ino: Ino, session_valid: bool) -> LockRoute<'_> {
         if let Some(files) = &mut self.private {
-            files.retain(|_, locks| locks.iter().next().is_some());
+            // Only the previous call can have left a file without locks.
+            if let Some(last) = self.last_private.replace(ino)
+                && files
+                    .get(&last)
+                    .is_some_and(|it| it.iter().next().is_none())
+            {
+                files.remove(&last);
+            }
             return LockRoute::Local(files.entry(ino).or_default());
         }
         match self.files.get_mut(&ino).map(|file| &mut file.stage) {
@@ -294,6 +303,7 @@ impl Default for Delegations {
             files: SortedMap::new(),
             last_request: 0,
             private: None,
+            last_private: None,
             freed: SortedSet::new(),
             threshold: LOCK_CALLS_ASKED,
         }
