@@ -56,17 +56,22 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         runtime.keep_log_apart();
     }
     let advertise = advertised_address(options)?;
-    let mut opened = node::open_with_database(
-        &runtime,
-        &options.data,
-        database,
-        match options.headroom {
+    let limits = node::Limits {
+        headroom: match options.headroom {
             None if is_in_host_pod() => Headroom::Kubelet,
             flag => headroom(flag),
         },
-        &options.listen,
+        capacity_bytes: options.capacity.unwrap_or(0),
+        memory_bytes: Some(memory_bytes),
+    };
+    let (data, listen) = (&options.data, &options.listen);
+    let mut opened = node::open(
+        &runtime,
+        data,
+        database,
+        limits,
+        listen,
         advertise.as_deref(),
-        Some(memory_bytes),
     )
     .await?;
     let mut addresses = opened.saved_addresses()?;

@@ -148,7 +148,12 @@ async fn start_nodes(
             _ => data.join(node_directory(number)),
         };
         let (listen, memory) = (addresses.node(number)?, Some(memory_bytes));
-        opened.push(node::open_within(runtime, &data, headroom, &listen, None, memory).await?);
+        let limits = node::Limits {
+            headroom,
+            capacity_bytes: 0,
+            memory_bytes: memory,
+        };
+        opened.push(node::open(runtime, &data, None, limits, &listen, None).await?);
     }
     let migration = migration(options, &*opened[0])?;
     for node in &opened {

@@ -79,54 +79,31 @@ pub trait RunningNode {
     fn stop(self: Box<Self>) -> LocalBoxFuture<'static, ()>;
 }
 
+/// How much of its machine a node may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The free space to leave on its disks.
+    pub headroom: Headroom,
+    /// The most file data to store; 0 for the whole disk.
+    pub capacity_bytes: u64,
+    /// Its memory budget.
+    pub memory_bytes: Option<u64>,
+}
+
 /// Opens the directory `data` and listens at `listen`. `advertise` is the `HOST:PORT` for peers, if that differs.
+///
+/// With `database`, the log and the database are below that directory. If they are in `data`, they are moved there.
 #[inline(never)]
 pub fn open<'a>(
     runtime: &'a TokioRuntime,
     data: &'a Path,
-    headroom: Headroom,
-    listen: &'a str,
-    advertise: Option<&'a str>,
-) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
-    open_within(runtime, data, headroom, listen, advertise, None)
-}
-
-/// As [`open`], with a memory budget.
-#[inline(never)]
-pub fn open_within<'a>(
-    runtime: &'a TokioRuntime,
-    data: &'a Path,
-    headroom: Headroom,
-    listen: &'a str,
-    advertise: Option<&'a str>,
-    memory_bytes: Option<u64>,
-) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
-    open_with_database(
-        runtime,
-        data,
-        None,
-        headroom,
-        listen,
-        advertise,
-        memory_bytes,
-    )
-}
-
-/// As [`open_within`], with the log and the database below `database`. If they are in `data`, they are moved there.
-#[inline(never)]
-pub fn open_with_database<'a>(
-    runtime: &'a TokioRuntime,
-    data: &'a Path,
     database: Option<&'a Path>,
-    headroom: Headroom,
+    limits: Limits,
     listen: &'a str,
     advertise: Option<&'a str>,
-    memory_bytes: Option<u64>,
 ) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
-    let memory = memory_bytes.map(MemoryBudget::new).unwrap_or_default();
     Box::pin(async move {
-        let opened =
-            Opened::new(runtime, data, database, headroom, listen, advertise, memory).await?;
+        let opened = Opened::new(runtime, data, database, limits, listen, advertise).await?;
         Ok(Box::new(opened) as Box<dyn OpenedNode>)
     })
 }
@@ -134,6 +111,7 @@ pub fn open_with_database<'a>(
 struct Opened {
     runtime: TokioRuntime,
     data: PathBuf,
+    capacity_bytes: u64,
     _lock: Lock,
     dir: Arc<TokioDir>,
     store: Store<TokioRuntime>,
@@ -147,10 +125,9 @@ impl Opened {
         runtime: &TokioRuntime,
         data: &Path,
         database: Option<&Path>,
-        headroom: Headroom,
+        limits: Limits,
         listen: &str,
         advertise: Option<&str>,
-        memory: MemoryBudget,
     ) -> anyhow::Result<Self> {
         runtime.reserve_threads()?;
         // Local users must not bypass the filesystem's permissions by reading the data files.
@@ -187,18 +164,21 @@ impl Opened {
         }
         let lock = lock.with_database_of(data)?;
         database_dir::begin_run(data).with_context(context)?;
-        let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
+        let capacity = limits.capacity_bytes;
+        let memory = (limits.memory_bytes.map(MemoryBudget::new)).unwrap_or_default();
+        let dir = sizing::open_data_dir(data, limits.headroom, capacity).with_context(context)?;
         let log_space = dir.database_dir().as_deref().unwrap_or(&dir).space();
-        let mut config = sizing::store_config(log_space.with_context(context)?.total);
+        let mut config = sizing::store_config(log_space.with_context(context)?.total, capacity);
         config.fit(memory);
         let dir = Arc::new(dir.with_cipher(cipher));
         let mut store = Store::open(runtime, Arc::clone(&dir), config)
             .await
-            .with_context(|| describe(data))?;
+            .with_context(|| describe(data, capacity))?;
         store.memory = memory;
         Ok(Self {
             runtime: runtime.clone(),
             data: data.to_path_buf(),
+            capacity_bytes: capacity,
             _lock: lock,
             dir,
             store,
@@ -257,7 +237,8 @@ impl OpenedNode for Opened {
     }
 
     fn zone(&self, given: Option<&str>) -> anyhow::Result<String> {
-        polyfs_raft::zone::remember(&self.store, given).with_context(|| describe(&self.data))
+        polyfs_raft::zone::remember(&self.store, given)
+            .with_context(|| describe(&self.data, self.capacity_bytes))
     }
 
     fn is_member(&self) -> bool {
@@ -265,7 +246,8 @@ impl OpenedNode for Opened {
     }
 
     fn saved_addresses(&self) -> anyhow::Result<Vec<String>> {
-        polyfs_server::peers::saved_addresses(&self.store).with_context(|| describe(&self.data))
+        polyfs_server::peers::saved_addresses(&self.store)
+            .with_context(|| describe(&self.data, self.capacity_bytes))
     }
 
     fn persist_tls_mode(&self, migration: Option<PlaintextPeers>) -> anyhow::Result<()> {
@@ -352,17 +334,17 @@ fn attach_database(
 }
 
 /// The context for errors about a data directory. On a nearly full disk it includes the space that a node needs.
-fn describe(data: &Path) -> String {
+fn describe(data: &Path, capacity_bytes: u64) -> String {
     if let Some(database) = database_dir::linked(data) {
         return format!("the data in {} and {}", data.display(), database.display());
     }
     let free = TokioDir::open(data).and_then(|dir| dir.space());
     match free {
-        Ok(space) if space.free < sizing::new_node_bytes(space.total) => format!(
+        Ok(space) if space.free < sizing::new_node_bytes(space.total, capacity_bytes) => format!(
             "the data in {}, on a disk with {} MiB free (a new node needs {} MiB)",
             data.display(),
             space.free >> 20,
-            sizing::new_node_bytes(space.total) >> 20
+            sizing::new_node_bytes(space.total, capacity_bytes) >> 20
         ),
         _ => format!("the data in {}", data.display()),
     }

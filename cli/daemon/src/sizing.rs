@@ -17,40 +17,51 @@ const WORKING_BYTES: u64 = 128 << 20;
 /// The file that holds the largest automatic headroom that the node has had, in decimal bytes.
 const HEADROOM_FILE: &str = ".headroom";
 
-/// The sizes for a store on a disk of `total_bytes`. An existing log keeps its segments.
-pub(crate) fn store_config(total_bytes: u64) -> StoreConfig {
+/// The sizes for a store that may use `capacity_bytes` (0 for all) of a disk of `total_bytes`. An existing log keeps its segments.
+pub(crate) fn store_config(total_bytes: u64, capacity_bytes: u64) -> StoreConfig {
+    let own_bytes = match capacity_bytes {
+        0 => total_bytes,
+        bytes => bytes.min(total_bytes),
+    };
     let mut config = StoreConfig::default();
-    config.state.reserve.part = SMALL_DISK_BYTES / config.state.reserve.bytes_max;
-    if total_bytes < SMALL_DISK_BYTES {
+    let reserve = &mut config.state.reserve;
+    reserve.part = SMALL_DISK_BYTES / reserve.bytes_max;
+    reserve.bytes_max = reserve.bytes_max.min(own_bytes / reserve.part);
+    if own_bytes < SMALL_DISK_BYTES {
         config.log.segment_bytes /= 2;
     }
     config
 }
 
-/// The free space that a new node needs on a disk of `total_bytes`, without the headroom.
-pub(crate) fn new_node_bytes(total_bytes: u64) -> u64 {
-    let config = store_config(total_bytes);
+/// The free space that a new node needs, without the headroom. The arguments are those of [`store_config`].
+pub(crate) fn new_node_bytes(total_bytes: u64, capacity_bytes: u64) -> u64 {
+    let config = store_config(total_bytes, capacity_bytes);
     let log = config.log.segment_bytes * config.log.segments_initial as u64;
     log + config.state.reserve.bytes(total_bytes) + WORKING_BYTES
 }
 
 /// Opens the locked data directory `data` and its database directory, each with its headroom.
-pub(crate) fn open_data_dir(data: &Path, headroom: Headroom) -> anyhow::Result<TokioDir> {
+pub(crate) fn open_data_dir(
+    data: &Path,
+    headroom: Headroom,
+    capacity_bytes: u64,
+) -> anyhow::Result<TokioDir> {
     let database = database_dir::linked(data).map(|path| {
         // A size was chosen for the data disk, which is far larger.
         let headroom = match headroom {
             Headroom::Bytes(1..) => Headroom::Automatic,
             other => other,
         };
-        open_dir(&path, headroom, None)
+        open_dir(&path, headroom, capacity_bytes, None)
             .with_context(|| format!("the database directory {}", path.display()))
     });
-    open_dir(data, headroom, database.transpose()?)
+    open_dir(data, headroom, capacity_bytes, database.transpose()?)
 }
 
 fn open_dir(
     data: &Path,
     headroom: Headroom,
+    capacity_bytes: u64,
     database: Option<TokioDir>,
 ) -> anyhow::Result<TokioDir> {
     let headroom = headroom.for_directory(data);
@@ -63,7 +74,7 @@ fn open_dir(
     }
     let is_new = !dir.list()?.iter().any(|name| name == STATE_FILE);
     let needed = if is_new {
-        new_node_bytes(space.total)
+        new_node_bytes(space.total, capacity_bytes)
     } else {
         0
     };
@@ -110,4 +121,21 @@ fn automatic_headroom(data: &Path, wanted_bytes: u64, limit_bytes: u64) -> u64 {
         );
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_and_the_log_follow_the_capacity() {
+        let overhead_mib =
+            |total, capacity| (new_node_bytes(total, capacity) - WORKING_BYTES) >> 20;
+        for total in [2 << 30, 30 << 30, 20 << 40] {
+            assert_eq!(overhead_mib(total, 256 << 20), 256 + 128);
+        }
+        assert_eq!(overhead_mib(20 << 40, 20 << 30), overhead_mib(20 << 30, 0));
+        assert_eq!(overhead_mib(20 << 40, 0), 1024 + 256);
+        assert_eq!(overhead_mib(2 << 30, 1 << 40), overhead_mib(2 << 30, 0));
+    }
 }
