@@ -27,6 +27,7 @@ mod lag;
 mod leaders;
 mod level;
 mod locality;
+mod margins;
 mod members;
 mod mount_problems;
 mod mounts;
@@ -159,6 +160,7 @@ pub struct Controller {
     absences: absences::PendingAbsences,
     formation: formation::Formation,
     shortages: shortages::Shortages,
+    drops: margins::Drops,
     /// Each region's last reported size. A new leader takes a while to measure it.
     weights: SortedMap<GroupId, Weight>,
     /// Splits that were reported since the last pass and are not in the state.
@@ -236,6 +238,7 @@ impl Controller {
             absences: absences::PendingAbsences::NONE,
             formation: formation::Formation::NONE,
             shortages: shortages::Shortages::NONE,
+            drops: margins::Drops::NONE,
             weights: SortedMap::new(),
             splits: SortedMap::new(),
             receiving: SortedMap::new(),
@@ -569,7 +572,16 @@ impl Controller {
         match policy.is_everywhere {
             // While no node has the tag, the data stays where it is.
             _ if nodes == 0 => None,
-            true => Some(free.iter().map(|(_, bytes)| *bytes).min().unwrap_or(0)),
+            true => {
+                let ratios = self.capacity_ratios(now, state, &self.domains(state), tag);
+                // Unless it has to vote, a small disk beside a large one gets nothing.
+                let large = free.iter().filter(|(node, _)| !ratios.is_small(*node));
+                let has_voters = large.clone().count() >= policy.replicas;
+                let used = free
+                    .iter()
+                    .filter(|it| !has_voters || !ratios.is_small(it.0));
+                Some(used.map(|(_, bytes)| *bytes).min().unwrap_or(0))
+            }
             false => Some(free_space::writable_bytes(
                 &free,
                 &self.domains(state),

@@ -253,6 +253,11 @@ impl Layout {
         self.nodes[node].is_open && self.nodes[node].spare_bytes >= bytes
     }
 
+    /// Whether a node accepts replicas of this size and keeps its [margin](polyfs_schema::status::Vitals::margin_bytes).
+    fn keeps_margin(&self, node: usize, bytes: u64) -> bool {
+        self.has_space(node, bytes.saturating_add(self.nodes[node].headroom))
+    }
+
     /// The free bytes that a node has left for new replicas.
     pub(super) fn spare_bytes(&self, node: usize) -> u64 {
         self.nodes[node].spare_bytes
@@ -315,8 +320,13 @@ impl Layout {
     /// the space.
     fn can_take(&self, group: usize, node: usize) -> bool {
         let (is_in_tier, group) = (self.is_in_tier(group, node), &self.groups[group]);
+        // Only a group that lacks redundancy may take the space of applications.
+        let fits = match group.is_growing {
+            true => self.keeps_margin(node, group.bytes),
+            false => self.has_space(node, group.bytes),
+        };
         is_in_tier
-            && (self.has_space(node, group.bytes) || self.nodes[node].is_awaited)
+            && (fits || self.nodes[node].is_awaited)
             && !group.holders.contains(&node)
             && !group.former.contains(&node)
     }

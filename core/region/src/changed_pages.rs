@@ -1,4 +1,4 @@
-//! Reports which pages of chunks have changed between two snapshots, for incremental backups.
+//! Reports which pages of chunks hold data at a snapshot, and which have changed since another, for backups and copies.
 //!
 //! A file's attributes cannot show that: an overwrite reaches the data region before its time reaches the inode, so a
 //! snapshot can hold an old inode with new bytes. Sealing changes no byte, and a write to a sealed chunk unseals it first,
@@ -14,7 +14,7 @@ use polyfs_schema::request::{ChunkName, DataReply, Refusal};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use crate::data_result::DataFound;
-use crate::{era, lost, old_pages, record};
+use crate::{era, lost, old_pages, record, sealed};
 
 /// The chunks that one query examines, because the leader does nothing else meanwhile.
 const CHUNKS_MAX: usize = 256;
@@ -49,4 +49,34 @@ pub(crate) fn query(
         true => DataFound::Refused(Refusal::NoRegion),
         false => DataFound::Reply(DataReply::Changed(masks), Bytes::new()),
     })
+}
+
+/// The pages of a chunk that may hold data at the snapshot `at`. The region's era must be later than `at`.
+pub(crate) fn stored(
+    state: &dyn KvRead,
+    at: VolumeEra,
+    chunk: &ChunkName,
+) -> Result<DataFound, KvError> {
+    if !record::descriptor(state)?.places.contains(chunk.place()) {
+        return Ok(DataFound::Refused(Refusal::NoRegion));
+    }
+    if chunk.volume() != at.volume {
+        return Ok(DataFound::Error(FsError::Invalid));
+    }
+    if era::of(state, at.volume)?.is_removed(at.era) {
+        return Ok(DataFound::Error(FsError::Stale));
+    }
+    // Only a read can tell what a sealed block holds, and whether an absent chunk is a hole or lost.
+    let needs_read = lost::is_affected(state, chunk)?
+        || sealed::reads::layout_at(state, chunk, at.era)?.is_some();
+    let mut pages = PageMask::ALL;
+    if !needs_read && let Some(located) = old_pages::locate(state, at.era, chunk)? {
+        let mut holes = PageMask::ALL.without(state.stored_pages(chunk)?.unwrap_or(PageMask::ALL));
+        for (range, _) in located.iter().filter(|(_, old)| old.is_some()) {
+            holes = holes.without(PageMask::of(range.start.into()..range.end.into()));
+        }
+        pages = pages.without(holes);
+    }
+    let reply = DataReply::Changed(Vec::from([pages]));
+    Ok(DataFound::Reply(reply, Bytes::new()))
 }

@@ -408,9 +408,9 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             read(state, chunk, *fence, (*offset, *len), *absent_is_hole)
         }
         // They are valid only at a snapshot.
-        DataQuery::ReadBorrowed { .. } | DataQuery::Changed { .. } => {
-            Ok(DataFound::Error(FsError::Invalid))
-        }
+        DataQuery::ReadBorrowed { .. }
+        | DataQuery::Changed { .. }
+        | DataQuery::StoredPages { .. } => Ok(DataFound::Error(FsError::Invalid)),
         DataQuery::List { after, limit } => {
             let places = record::descriptor(state)?.places;
             let limit = usize::try_from((*limit).min(LISTED_MAX)).unwrap_or(usize::MAX);

@@ -120,7 +120,7 @@ pub fn decode_versioned<T: DeserializeOwned>(
     }
 }
 
-/// Decodes a value of any size. Only for local files whose checksum was verified.
+/// Decodes a value of any size. Only for files whose checksum was verified.
 pub fn decode_large<T: DeserializeOwned>(
     what: &'static str,
     bytes: &[u8],

@@ -131,6 +131,9 @@ pub enum DataQuery {
     /// Commits `fence` if it is above the chunk's. The payload is then the chunk's stored
     /// [`TailEnd`](super::open_tail::TailEnd), or empty if it has none. Level 8.
     TailEnd { chunk: ChunkName, fence: Fence },
+    /// The pages of a chunk that may hold data; the others read as zeros. It is sent at a snapshot, and the response is
+    /// [`DataReply::Changed`] with one mask. Level 11.
+    StoredPages { chunk: ChunkName },
 }
 
 impl DataQuery {
@@ -158,6 +161,7 @@ impl DataQuery {
             | Self::VerifyOld { .. }
             | Self::Erasure(_)
             | Self::Changed { .. }
+            | Self::StoredPages { .. }
             | Self::TailEnd { .. } => None,
         }
     }

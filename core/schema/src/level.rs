@@ -151,6 +151,10 @@ impl Level {
     pub const FAILING_CHECKS: Self = Self(11);
     /// The end of a session stays in a file's courtesy log when its content changes.
     pub const LASTING_SESSION_ENDS: Self = Self(11);
+    /// The master reports the space that background work may take.
+    pub const SPARE_SPACE: Self = Self(11);
+    /// A data region reports which pages a chunk has at a snapshot.
+    pub const STORED_PAGES: Self = Self(11);
     /// Mounts follow a log of their own, whose leaders wake them when it grows.
     pub const MOUNT_LOGS: Self = Self(11);
     /// The raise to this level restricts each `.snapshots` to root, unless a declaration asks for it.

@@ -277,6 +277,8 @@ pub enum VolumeRequest {
     ReportCommits(Vec<super::writer::CommitCount>),
     /// Stops waiting for these absent mounts of a volume. Level 11.
     Release(VolumeId, ReleaseScope),
+    /// The space that background work may take in a volume. Level 11.
+    SpareSpace(VolumeId),
 }
 
 /// The absent mounts that a [`VolumeRequest::Release`] covers.
@@ -378,6 +380,9 @@ impl VolumeRequest {
                 })
         ) {
             return Level::DECLARED_OPTIONS;
+        }
+        if matches!(self, Self::SpareSpace(_)) {
+            return Level::SPARE_SPACE;
         }
         if matches!(self, Self::ReportCommits(_)) {
             return Level::COMMIT_SOURCES;
@@ -505,6 +510,8 @@ pub enum VolumeReply {
     Declarations(BTreeMap<VolumeId, declaration::Declaration>),
     /// The hosts of the mounts that this request has released. Level 11.
     Released(Vec<String>),
+    /// `None` until the nodes have reported to this master. Level 11.
+    SpareSpace(Option<space::SpareSpace>),
 }
 
 /// A volume as an operator sees it.

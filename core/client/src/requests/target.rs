@@ -41,7 +41,9 @@ fn meta_query_place(query: &MetaQuery) -> Place {
 
 fn data_query_place(query: &DataQuery) -> Place {
     match query {
-        DataQuery::Read { chunk, .. } | DataQuery::TailEnd { chunk, .. } => chunk.place(),
+        DataQuery::Read { chunk, .. }
+        | DataQuery::TailEnd { chunk, .. }
+        | DataQuery::StoredPages { chunk } => chunk.place(),
         DataQuery::ReadAt { read, .. } | DataQuery::ReadBorrowed { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
         DataQuery::Erasure(query) => query.place(),

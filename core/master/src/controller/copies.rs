@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec;
 
 use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::status::Vitals;
 
 use super::decide::Plan;
 use super::survey::{GroupSurvey, ReplicaSurvey};
@@ -32,12 +33,19 @@ impl Plan<'_, '_> {
         {
             let can_take = |site: &usize| {
                 let (count, bytes) = with(incoming[*site], info.bytes());
+                // With less, the copy would soon be dropped again. A copy-only node has no application to yield to.
+                let node = &survey.nodes[*site];
+                let yields = info.goal.pool.is_some() && !node.is_copy_only;
+                let kept = node
+                    .vitals
+                    .filter(|_| yields)
+                    .map_or(0, Vitals::margin_bytes);
                 count <= survey.settings.moves_per_node
-                    && survey.nodes[*site].is_alive()
-                    && self.layout.spare_bytes(*site) >= bytes
+                    && node.is_alive()
+                    && self.layout.spare_bytes(*site) >= bytes.saturating_add(kept)
                     && info.replicas.iter().all(|held| held.site != *site)
             };
-            if let Some(site) = survey.copy_sites(info.goal).find(can_take) {
+            if let Some(site) = survey.wanted_copy_sites(info.goal).find(can_take) {
                 incoming[site] = with(incoming[site], info.bytes());
                 self.propose_replica(index, None, site, Why::Growth);
             }
@@ -72,6 +80,9 @@ impl Plan<'_, '_> {
                     held.lacks_tag,
                     node.domain.crowding(domains),
                     self.layout.is_full(held.site),
+                    // Only a replica without a vote can be dropped.
+                    info.goal.pool.is_some() && node.is_in_margin(),
+                    self.survey.is_too_small(info.goal, held.site),
                     node.is_often_away,
                     info.goal.prefers_ssd && !node.is_ssd,
                     !self.survey.is_home(info, held.site),

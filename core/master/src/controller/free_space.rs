@@ -9,6 +9,16 @@ use crate::domains::{Domain, Domains};
 
 /// The bytes that can be written with `copies` replicas, given each node's free bytes.
 pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {
+    fit_domains(&by_domain(nodes, domains, copies), copies)
+}
+
+/// As [`writable_bytes`], if every replica must fit, and not only a quorum.
+pub(super) fn replicated_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {
+    fit_all_replicas(&by_domain(nodes, domains, copies), copies)
+}
+
+/// The free bytes of the nodes, grouped by the domains that each take at most one replica.
+fn by_domain(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> Vec<Vec<u64>> {
     let group = |key: fn(NodeId, Domain) -> NodeId| {
         let mut groups = SortedMap::<_, Vec<u64>>::new();
         for (node, free) in nodes {
@@ -22,7 +32,7 @@ pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies:
     // As in placement, replicas are in distinct domains of the widest kind that has enough.
     let mut separate = [group(|_, it| it.zone), group(|_, it| it.machine)].into_iter();
     let free = separate.find(|free| free.len() >= copies);
-    fit_domains(&free.unwrap_or_else(|| group(|node, _| node)), copies)
+    free.unwrap_or_else(|| group(|node, _| node))
 }
 
 fn descending(mut values: Vec<u64>) -> Vec<u64> {
@@ -38,8 +48,7 @@ fn evenly_filled(nodes: &[u64]) -> u64 {
         .fold(0, u64::max)
 }
 
-/// As [`writable_bytes`], for domains that each take at most one replica, given the free bytes of their nodes.
-fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
+fn fit_all_replicas(domains: &[Vec<u64>], copies: usize) -> u64 {
     let sums = domains
         .iter()
         .map(|it| it.iter().copied().fold(0, u64::saturating_add));
@@ -49,11 +58,17 @@ fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
         let rest = free[skipped..].iter().copied().fold(0, u64::saturating_add);
         rest / (copies - skipped) as u64
     };
-    let replicated = (0..copies.min(free.len() + 1)).map(bound).min();
-    // Beyond that the cluster is degraded, and writes succeed until a quorum lacks space. Degraded regions are not balanced.
+    (0..copies.min(free.len() + 1))
+        .map(bound)
+        .min()
+        .unwrap_or(0)
+}
+
+fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
+    // Once not all replicas fit, the cluster is degraded, and writes succeed until a quorum lacks space. Degraded regions are not balanced.
     let even = descending(domains.iter().map(|it| evenly_filled(it)).collect());
     let degraded = even.get(copies / 2).or(even.last()).copied();
-    replicated.max(degraded).unwrap_or(0)
+    fit_all_replicas(domains, copies).max(degraded.unwrap_or(0))
 }
 
 #[cfg(test)]

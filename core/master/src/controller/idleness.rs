@@ -50,11 +50,11 @@ impl Idleness {
     }
 }
 
-/// Whether a node has restarted, or its disk has become or ceased to be stalled or full.
+/// Whether a node has restarted, or its disk has become or ceased to be stalled, full or within its margin.
 pub(super) fn is_significant(before: &Vitals, after: &Vitals) -> bool {
     let summary = |it: &Vitals| {
         let is_full = it.free_bytes() <= it.headroom_bytes();
-        (it.boot, it.log_stalled, is_full)
+        (it.boot, it.log_stalled, is_full, it.spare_bytes() == 0)
     };
     summary(before) != summary(after)
 }

@@ -13,6 +13,7 @@ use polyfs_schema::time::{Instant, Now};
 
 use super::decide::Plan;
 use super::lag::Lag;
+use super::margins::Drops;
 use super::shortages::{Rebuilds, SILENCE_MAX};
 use super::stalls::Stalls;
 use super::survey::Survey;
@@ -47,6 +48,7 @@ pub struct Decisions {
     lag: Lag,
     stalls: Stalls,
     rebuilds: Rebuilds,
+    drops: Drops,
 }
 
 impl Pass {
@@ -133,6 +135,9 @@ impl Controller {
         // These come first, because the plan's last entries raise the versions of groups.
         let (mut outputs, rebuilds) = self.shortages.plan(&survey);
         outputs.extend(planned);
+        // These come last, so that they invalidate no repair.
+        let (dropped, drops) = self.drops.plan(&survey);
+        outputs.extend(dropped);
         outputs.extend(self.raise(now, state));
         let transfers = transferred.into_iter().map(|(group, target)| {
             let leader = self.leader(now, group).map(|(node, ..)| node);
@@ -151,6 +156,7 @@ impl Controller {
             lag: self.lag.next(&survey),
             stalls: self.stalls.next(&survey),
             rebuilds,
+            drops,
         }
     }
 
@@ -164,7 +170,7 @@ impl Controller {
         }
         (self.faults, self.receiving) = (decisions.faults, decisions.receiving);
         (self.lag, self.stalls) = (decisions.lag, decisions.stalls);
-        self.leaderless = decisions.leaderless;
+        (self.leaderless, self.drops) = (decisions.leaderless, decisions.drops);
         self.shortages.commit(decisions.rebuilds);
     }
 }

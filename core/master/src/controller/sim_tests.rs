@@ -20,6 +20,7 @@ mod home_nodes;
 mod large;
 mod leaders;
 mod locality;
+mod margins;
 mod metadata_voters;
 mod mount_problems;
 mod policies;

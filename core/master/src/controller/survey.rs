@@ -16,6 +16,7 @@ use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
 use super::locality::Home;
+use super::margins::CapacityRatios;
 use super::{
     ALIVE_WITHIN, Controller, LeaderReport, Liveness, MemberReport, ReplicaFault, ReplicaReport,
     Weight, of_group,
@@ -63,10 +64,16 @@ pub(super) struct TierSurvey {
     present: usize,
     /// That of the usable ones.
     pub(super) topology: Topology,
+    pub(super) ratios: CapacityRatios,
 }
 
 impl TierSurvey {
-    fn new(state: &MasterState, nodes: &[NodeSurvey<'_>], tag: Option<&str>) -> Self {
+    fn new(
+        state: &MasterState,
+        nodes: &[NodeSurvey<'_>],
+        tag: Option<&str>,
+        ratios: CapacityRatios,
+    ) -> Self {
         let is_member = |site: &usize| state.has_tag(nodes[*site].id, tag);
         let sites = Vec::from_iter((0..nodes.len()).filter(is_member));
         let usable = sites
@@ -83,6 +90,7 @@ impl TierSurvey {
             usable,
             present,
             topology,
+            ratios,
         }
     }
 }
@@ -120,6 +128,12 @@ impl NodeSurvey<'_> {
 
     pub(super) fn is_stalled(&self) -> bool {
         self.vitals.is_some_and(|vitals| vitals.log_stalled)
+    }
+
+    /// Whether only the space for applications is left.
+    pub(super) fn is_in_margin(&self) -> bool {
+        self.vitals
+            .is_some_and(|it| it.free_bytes() < it.margin_bytes())
     }
 
     /// How it compares with its peers. Without a detector, or without space, only its vitals show a stall.
@@ -335,12 +349,10 @@ impl<'a> Survey<'a> {
             let enrolled = state.enrolled_nodes(tag).filter(|id| without != Some(*id));
             Topology::new(enrolled.map(|id| domains.of(id)))
         });
-        let tiers = Vec::from_iter(
-            goals
-                .tags
-                .iter()
-                .map(|tag| TierSurvey::new(state, &nodes, tag.as_deref())),
-        );
+        let tiers = Vec::from_iter(goals.tags.iter().map(|tag| {
+            let ratios = controller.capacity_ratios(now, state, &domains, tag.as_deref());
+            TierSurvey::new(state, &nodes, tag.as_deref(), ratios)
+        }));
         let mut survey = Self {
             controller,
             now,
@@ -573,7 +585,18 @@ impl<'a> Survey<'a> {
         goal.tier == 0 || self.tiers[goal.tier].sites.binary_search(&site).is_ok()
     }
 
-    /// The nodes that should each have a replica of a group. A dead one keeps its copy, and catches up when it returns.
+    /// The [`Self::copy_sites`] that should have a replica. A pool leaves out a small disk beside a large one.
+    pub(super) fn wanted_copy_sites(&self, goal: Goal) -> impl Iterator<Item = usize> {
+        self.copy_sites(goal)
+            .filter(move |site| !self.is_too_small(goal, *site))
+    }
+
+    /// Whether a pool keeps its copy for this node's machine on a larger disk.
+    pub(super) fn is_too_small(&self, goal: Goal, site: usize) -> bool {
+        goal.pool.is_some() && self.tiers[goal.tier].ratios.is_small(self.nodes[site].id)
+    }
+
+    /// The nodes that may each have a replica of a group. A dead one keeps its copy, and catches up when it returns.
     pub(super) fn copy_sites(&self, goal: Goal) -> impl Iterator<Item = usize> {
         let nodes = self.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| {

@@ -195,6 +195,8 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 problems.entry(problem).or_default().extend(nodes.clone());
             }
             behind.extend(copies_behind(survey, info, on_all_nodes));
+            // A disk that is small among all nodes may be its machine's largest with the tag.
+            behind.extend(copies_behind(survey, info, goal));
             // The vote may pass to any replica, but a lost one depends on nothing.
             let serving = info
                 .replicas
@@ -406,7 +408,7 @@ fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>, goal: Goal) -> Vec
             .any(|held| held.site == site && is_current(held))
     };
     survey
-        .copy_sites(goal)
+        .wanted_copy_sites(goal)
         .filter(|site| !has_copy(*site))
         .collect()
 }

@@ -63,7 +63,8 @@ impl Layout {
     /// Plans a move of a replica to a node with the required tag, or to an SSD if that has no drawback.
     pub(crate) fn match_disks(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];
-        let into_tier = self.find_move(group, |from| !self.is_in_tier(group, from), |_| true);
+        let fits = |shift: PlannedMove| self.keeps_margin(shift.to, known.bytes);
+        let into_tier = self.find_move(group, |from| !self.is_in_tier(group, from), fits);
         if into_tier.is_some() || !known.prefers_ssd {
             return into_tier;
         }
@@ -79,7 +80,7 @@ impl Layout {
             target.is_ssd
                 && !target.is_often_away
                 && !self.would_leave_soon(group, shift.to)
-                && self.has_space(shift.to, known.bytes.saturating_add(target.headroom))
+                && fits(shift)
                 && self.is_harmless(shift)
         })
     }

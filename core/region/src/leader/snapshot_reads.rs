@@ -72,6 +72,9 @@ fn read_data(
     if let RequestBody::DataQuery(DataQuery::Changed { chunks }) = body {
         return changed_pages::query(state, id, chunks);
     }
+    if let RequestBody::DataQuery(DataQuery::StoredPages { chunk }) = body {
+        return changed_pages::stored(state, id, chunk);
+    }
     let read = body.chunk_read();
     match read.filter(|it| it.chunk.volume() == id.volume) {
         None => Ok(DataFound::Error(FsError::Invalid)),

@@ -113,8 +113,26 @@ impl World {
         changed_pages::query(state, VolumeEra { volume, era }, &[(chunk, since)]).unwrap()
     }
 
+    /// Checks that each snapshot reports all its pages with data.
+    fn check_stored_pages(&self) {
+        for (&era, chunks) in &self.snapshots {
+            for (chunk, content) in chunks {
+                let (state, volume) = (&self.regions[self.region_of(*chunk)], VolumeId::DEFAULT);
+                let found = changed_pages::stored(state, VolumeEra { volume, era }, chunk);
+                let DataFound::Reply(DataReply::Changed(masks), _) = found.unwrap() else {
+                    panic!("no response for {chunk:?}");
+                };
+                for page in PageMask::of(0..PAGES).without(masks[0]).ranges().flatten() {
+                    let is_zeros = content.page(page.into()).iter().all(|it| *it == 0);
+                    assert!(is_zeros, "page {page} of {chunk:?} is missed at {era:?}");
+                }
+            }
+        }
+    }
+
     /// Checks the changes between each of `bases` and every later snapshot.
     pub(crate) fn check_changes(&self, bases: &BTreeMap<Era, Chunks>, rule: Reported) {
+        self.check_stored_pages();
         for (since, earlier) in bases {
             for (era, later) in self.snapshots.range(since.next()..) {
                 for (chunk, content) in later {

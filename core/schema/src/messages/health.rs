@@ -101,7 +101,8 @@ messages! {
         WrongDisks { volumes: List<Name>, tag: Name } = "wrong_disks",
             "some data of {volumes} is on nodes without the tag {tag}: it moves as nodes with that tag have free space";
         CopiesBehind { volumes: List<Name>, nodes: List<NodeId> } = "copies_behind",
-            "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
+            "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space"
+            => "the copies of {volumes} on {nodes} are missing or not current: they catch up while their nodes run, and are dropped while applications need the last free space there";
         TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
             "--replicas all keeps {volumes} only on the first {count} nodes";
         VotersShareZone { count: usize } = "voters_share_zone",

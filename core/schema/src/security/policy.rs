@@ -197,6 +197,7 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataQuery::VerifyOld { .. }
             | DataQuery::Erasure(_)
             | DataQuery::Changed { .. }
+            | DataQuery::StoredPages { .. }
             | DataQuery::TailEnd { .. },
         )
         | RequestBody::DataOp(

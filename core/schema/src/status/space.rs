@@ -1,4 +1,4 @@
-//! When a node counts as low on space or nearly full.
+//! When a node counts as low on space or nearly full, and how much of its space background work may take.
 
 use super::{NodeLine, Vitals};
 
@@ -31,6 +31,18 @@ impl Vitals {
     #[must_use]
     pub fn headroom_bytes(&self) -> u64 {
         headroom_bytes(self.capacity_bytes)
+    }
+
+    /// The free space that background work leaves to applications: a tenth of the capacity, at most 2 GiB.
+    #[must_use]
+    pub fn margin_bytes(&self) -> u64 {
+        2 * self.headroom_bytes()
+    }
+
+    /// The free space beyond the margin.
+    #[must_use]
+    pub fn spare_bytes(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.margin_bytes())
     }
 }
 

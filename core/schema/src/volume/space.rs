@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, GroupId, VolumeId};
+use crate::ids::{Epoch, GroupId, NodeId, VolumeId};
 use crate::snapshot::Era;
 use crate::time::Timestamp;
 
@@ -113,4 +113,16 @@ pub struct SnapshotSpace {
     pub used_bytes: u64,
     /// The part that its removal would free.
     pub unique_bytes: u64,
+}
+
+/// What background work may write to a volume before it reaches a node's [margin](crate::status::Vitals::margin_bytes).
+/// Level 11.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpareSpace {
+    /// What fits with all its replicas, if they move between the nodes that the volume may use.
+    pub bytes: u64,
+    /// What fits on `node`.
+    pub node_bytes: u64,
+    /// The fullest node that has a voter of the volume's data now.
+    pub node: NodeId,
 }

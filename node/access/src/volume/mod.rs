@@ -3,6 +3,7 @@
 //! The rules are in [`polyfs_schema::volume`].
 
 mod admin;
+pub mod allowance;
 pub mod backups;
 pub mod claims;
 pub mod clones;

@@ -51,6 +51,13 @@ pub(super) fn of_snapshots<R: Runtime>(
     })
 }
 
+pub(super) fn spare<R: Runtime>(master: &MasterLeader<R>, volume: VolumeId) -> Option<VolumeReply> {
+    let state = master.state()?;
+    master.with_term(|it, now| {
+        VolumeReply::SpareSpace(it.controller.spare_space(now.mono, &state, volume))
+    })
+}
+
 /// Removes the scheduled snapshots that exceed their volumes' limits.
 pub(super) async fn enforce_limits<R: Runtime>(master: &MasterLeader<R>) -> Option<()> {
     if master.state()?.catalog.has_snapshot_limits() {

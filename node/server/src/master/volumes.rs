@@ -182,6 +182,7 @@ async fn execute<R: Runtime>(
         }),
         VolumeRequest::Space => super::space::status(master),
         VolumeRequest::SnapshotSpace(volume) => super::space::of_snapshots(master, volume),
+        VolumeRequest::SpareSpace(volume) => super::space::spare(master, volume),
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;
