@@ -1,5 +1,6 @@
 //! The parts that `polyfs volume import`, `export` and `copy` share, partly with backups: the session, the copying thread, and their errors.
 
+pub(crate) mod margin;
 pub(crate) mod outage;
 pub(crate) mod problems;
 pub(crate) mod reader;

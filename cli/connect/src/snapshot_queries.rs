@@ -13,6 +13,7 @@ use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire::Reply;
 use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Place;
 use polyfs_schema::request::{Answer, DataReply, Header, Refusal, Request, RequestBody, Space};
@@ -52,6 +53,12 @@ impl SnapshotQueries {
             regions: Mutex::default(),
             requested: futures::lock::Mutex::default(),
         }))
+    }
+
+    /// The cluster's feature level, once it is known.
+    #[must_use]
+    pub fn level(&self) -> Option<Level> {
+        self.0.access.links().gate().level()
     }
 
     /// Starts a query of the region that holds a place. `done` is dropped if the executor stops.

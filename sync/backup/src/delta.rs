@@ -26,6 +26,8 @@ use crate::walk::{Item, Walker};
 pub(crate) const PATCHES_MAX: usize = 8;
 /// The items that share a round of queries for changes.
 const GROUP_ITEMS: usize = 512;
+/// The queries for the holes of chunks that are in flight.
+const HOLE_QUERIES: usize = 64;
 /// A job ends once it has this many requests, or a chunk's worth of bytes.
 const JOB_REQUESTS: usize = 32;
 
@@ -125,15 +127,28 @@ impl<'a> Planner<'a> {
             items.push(item);
         }
         let previous = self.compare(&items)?;
-        for (item, previous) in items.into_iter().zip(previous) {
-            let step = match item {
-                Item::Chunk(chunk) => self.plan_chunk(chunk, previous),
-                Item::Record(record) => Step {
-                    record,
-                    missing: None,
-                },
-            };
-            self.planned.push_back(step);
+        let plan = |(item, previous)| match item {
+            Item::Chunk(chunk) => self.plan_chunk(chunk, previous),
+            Item::Record(record) => Step {
+                record,
+                missing: None,
+            },
+        };
+        let mut steps = Vec::from_iter(items.into_iter().zip(previous).map(plan));
+        for some in steps.chunks_mut(HOLE_QUERIES) {
+            self.skip_holes(some)?;
+        }
+        self.planned.extend(steps);
+        Ok(())
+    }
+
+    /// Turns each new base that is mostly holes into a patch over zeros.
+    fn skip_holes(&self, steps: &mut [Step]) -> Result<()> {
+        let missing = steps.iter_mut().filter_map(|step| step.missing.as_mut());
+        let bases = missing.filter(|(chunk, pages)| *pages == chunk.all_pages());
+        let queries = Vec::from_iter(bases.map(|it| (it.0.data_pages(self.reader), it)));
+        for (query, (chunk, pages)) in queries {
+            *pages = query().map_err(|cause| Error::Source((*chunk.path).clone(), cause))?;
         }
         Ok(())
     }

@@ -247,6 +247,8 @@ impl ChunkRecord {
             end += extent.len();
         }
         content.truncate(end);
+        // A batch of sparse chunks must not keep the memory of their holes.
+        content.shrink_to_fit();
         content
     }
 }
@@ -398,7 +400,7 @@ fn take<T: DeserializeOwned>(input: &mut &[u8]) -> Decoded<T> {
         .and_then(|(length, rest)| rest.split_at_checked(u32::from_le_bytes(*length) as usize));
     let (value, rest) = frame.ok_or(DecodeError::Invalid(NAME))?;
     *input = rest;
-    codec::decode(NAME, value)
+    codec::decode_large(NAME, value)
 }
 
 fn take_all<T: DeserializeOwned>(input: &mut &[u8]) -> Decoded<Vec<T>> {

@@ -243,7 +243,7 @@ fn next_batch(records: Records<'_>) -> Result<Option<Vec<ChunkRecord>>> {
     {
         if let Some((_, Record::Chunk(chunk))) = unless_damaged(record)? {
             let stored: u64 = chunk.blobs().map(|it| u64::from(it.length)).sum();
-            bytes += stored.max(chunk.length.into());
+            bytes += stored.max(chunk.data_bytes());
             batch.push(chunk);
         }
     }

@@ -121,7 +121,8 @@ impl Table {
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &Key) -> Result<Option<T>> {
-        let decode = |bytes: Vec<u8>| codec::decode("index", &bytes).map_err(io::Error::other);
+        let decode =
+            |bytes: Vec<u8>| codec::decode_large("index", &bytes).map_err(io::Error::other);
         let value = self.read(key).and_then(|it| it.map(decode).transpose());
         value.map_err(Error::TemporaryFile)
     }

@@ -7,10 +7,9 @@ use std::ops::Range;
 use polyfs_schema::time::Timestamp;
 use thiserror::Error;
 
-/// Bounds the depth of a tree. It is 16 times `PATH_MAX`.
-const PATH_BYTES_MAX: usize = 64 << 10;
-
 /// A path that stays inside its tree: it is relative, and has no empty, `.` or `..` component. The default is the root.
+///
+/// Its length has no limit, since the depth of a volume has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryPath(Vec<u8>);
 
@@ -23,9 +22,6 @@ pub enum PathError {
     /// A name is empty or `.`, or contains a slash or NUL.
     #[error("the path contains an invalid name")]
     InvalidName,
-    /// It exceeds 64 KiB.
-    #[error("the path is longer than 64 KiB")]
-    TooLong,
 }
 
 impl EntryPath {
@@ -49,10 +45,7 @@ impl EntryPath {
             self.0.push(b'/');
         }
         self.0.extend_from_slice(name);
-        match self.0.len() > PATH_BYTES_MAX {
-            true => Err(PathError::TooLong),
-            false => Ok(self),
-        }
+        Ok(self)
     }
 
     /// Whether it names the tree itself.

@@ -18,6 +18,9 @@ use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Problems, Resumable
 
 /// A file with no more data than this is buffered, and written by the pool.
 const BUFFERED_BYTES_MAX: u64 = 512 << 10;
+/// Beyond this length, a path may lead through only one directory without an entry. The paths of such directories are kept,
+/// so one long name in a small archive could otherwise take any amount of memory.
+const IMPLIED_PATH_BYTES_MAX: usize = 64 << 10;
 
 /// A filesystem that an [`Extractor`] writes. No method follows a symbolic link, and those that create a name fail with
 /// `AlreadyExists` if it is taken.
@@ -101,18 +104,26 @@ impl<F: Filesystem> Extractor<F> {
     /// Opens the directory that consists of the first `depth` names of `path`, creating those that are missing.
     fn enter(&mut self, path: &EntryPath, depth: usize) -> Result<F::Dir, Error> {
         let names = path.names();
-        let (mut dir, mut end) = (self.filesystem.root(), 0);
+        let (mut dir, mut end, mut implied) = (self.filesystem.root(), 0, 0);
         for (level, name) in names[..depth].iter().enumerate() {
             end += name.len() + usize::from(level > 0);
             if self.open.get(level).is_none_or(|(open, _)| open != name) {
                 self.open.truncate(level);
                 self.pool.wait_for(&path.as_bytes()[..end])?;
                 let is_entry = level + 1 == names.len();
+                let entered = path.prefix(end);
+                let is_unlisted = !is_entry && !self.directories.contains_key(&entered);
+                let is_new = is_unlisted && !self.unlisted.contains(&entered);
+                implied += usize::from(is_new && end > IMPLIED_PATH_BYTES_MAX);
+                if implied > 1 {
+                    let text =
+                        "the path is longer than 64 KiB, and its directories have no entries";
+                    return Err(Error::writing(path)(invalid(text)));
+                }
                 let opened = open_or_make(&*self.filesystem, &dir, name, is_entry);
                 self.open
                     .push((name.to_vec(), opened.map_err(Error::writing(path))?));
-                let entered = path.prefix(end);
-                if !is_entry && !self.directories.contains_key(&entered) {
+                if is_unlisted {
                     self.unlisted.insert(entered);
                 }
             }

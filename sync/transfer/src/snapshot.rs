@@ -38,6 +38,9 @@ pub trait SnapshotReader: Sync {
     /// result may cover only the first few.
     fn changes(&self, snapshot: VolumeEra, chunks: Vec<(ChunkName, Era)>)
     -> Pending<Vec<PageMask>>;
+
+    /// The pages of a chunk that may hold data. The others read as zeros.
+    fn stored_pages(&self, snapshot: VolumeEra, chunk: ChunkName) -> Pending<PageMask>;
 }
 
 /// The error for a response of the wrong kind.
@@ -60,6 +63,29 @@ pub struct Chunk {
 }
 
 impl Chunk {
+    /// The pages within its length.
+    pub fn all_pages(&self) -> PageMask {
+        PageMask::of(0..self.length.div_ceil(PAGE_BYTES))
+    }
+
+    /// Requests the pages that must be read: all, unless most are holes. Never none, since only a read notices a lost chunk.
+    pub fn data_pages(&self, reader: &dyn SnapshotReader) -> Pending<PageMask> {
+        let (all, allocated) = (self.all_pages(), self.allocated);
+        let is_sparse = move |pages: PageMask| pages.within(all).count() * 2 <= all.count();
+        let (Content::Stored(origin), true) = (&self.content, is_sparse(allocated)) else {
+            return Box::new(move || Ok(all));
+        };
+        // The inode's record of its blocks may lag the data, so the data region must confirm the holes.
+        let stored = reader.stored_pages(origin.snapshot, origin.chunk(self.number));
+        Box::new(move || {
+            Ok(match stored()?.with(allocated).within(all) {
+                PageMask::NONE => PageMask::single(0),
+                pages if is_sparse(pages) => pages,
+                _ => all,
+            })
+        })
+    }
+
     /// Requests some of its bytes.
     pub fn read(&self, reader: &dyn SnapshotReader, range: Range<u32>) -> Pending<Bytes> {
         let origin = match &self.content {

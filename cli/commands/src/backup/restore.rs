@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use polyfs_access::volume::allowance::Allowance;
 use polyfs_access::volume::{self, staging};
 use polyfs_backup::{Error, Extras, Repository, Restore, Summary};
 use polyfs_cli_support::container;
@@ -27,7 +28,7 @@ use super::{Meter, Outcome, Site, on_thread, parse_path, to_json};
 use crate::cluster::{self, ClusterAccess};
 use crate::outcome::failure;
 use crate::policy::{is_never_met, to_flags};
-use crate::transfer::{Session, local_failure, problems, volume_options};
+use crate::transfer::{Session, local_failure, margin, problems, volume_options};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
@@ -230,6 +231,8 @@ fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, E
 }
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
+    // Each level of a path holds a descriptor.
+    polyfs_connect::open_files::raise_limit();
     let sink = directory::resumable_writer(dir, job.restore.stream_id());
     let mut sink = sink.map_err(|error| match error.kind() {
         ErrorKind::DirectoryNotEmpty => {
@@ -297,6 +300,12 @@ pub(super) async fn fill_staged(
                 return Err(site.failure(ACTION, &error));
             }
             Ok(Filled::Failed(error)) => site.failure(ACTION, &error),
+            Err(error) if margin::is_shortage(&error) => {
+                if staging::discard(access, &staged).await.is_ok() {
+                    return Err(error);
+                }
+                error
+            }
             Err(error) => error,
         };
         job.warn_of_incomplete(&format!("volume {}", staged.record.name));
@@ -412,15 +421,18 @@ pub(super) async fn fill(
     let open = async || Session::open(client::open(access.clone(), config.clone())).await;
     let session = client::wait_for_volume(Some(expiry), open).await?;
     let (job, client, root) = (Arc::clone(job), session.client.clone(), session.root);
+    let (allowance, stream) = (Allowance::default(), job.restore.stream_id());
+    allowance.announce((job.restore.totals().bytes).saturating_sub(staged.usage.bytes));
+    let admission = margin::admission(&allowance);
     let work = move || -> io::Result<Filled> {
-        match polyfs_transfer::volume::resumable_writer(client, root, job.restore.stream_id()) {
+        match polyfs_transfer::volume::resumable_writer(client, root, stream, admission) {
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(Filled::NotResumable),
             sink => Ok(job
                 .run(&mut *sink?)
                 .map_or_else(Filled::Failed, |()| Filled::Complete)),
         }
     };
-    let filled = on_thread(signals, work).await;
+    let filled = margin::guard(access, staged.id, &allowance, on_thread(signals, work)).await;
     session.close().await;
     filled?.map_err(|error| {
         let text =

@@ -8,6 +8,7 @@ use polyfs_backup::{Pending, SnapshotReader};
 use polyfs_connect::snapshot_queries::SnapshotQueries;
 use polyfs_schema::clone::{CloneQuery, CloneReply};
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Place;
 use polyfs_schema::request::{
@@ -78,6 +79,22 @@ impl SnapshotReader for ClusterReader {
             query,
             |answer, _| match answer {
                 Answer::Data(Ok(DataReply::Changed(masks))) => Some(masks),
+                _ => None,
+            },
+        )
+    }
+
+    fn stored_pages(&self, snapshot: VolumeEra, chunk: ChunkName) -> Pending<PageMask> {
+        if self.0.level() < Some(Level::STORED_PAGES) {
+            return Box::new(|| Ok(PageMask::ALL));
+        }
+        let query = RequestBody::DataQuery(DataQuery::StoredPages { chunk });
+        self.start(
+            snapshot,
+            (Space::Data, chunk.place()),
+            query,
+            |answer, _| match answer {
+                Answer::Data(Ok(DataReply::Changed(masks))) => masks.first().copied(),
                 _ => None,
             },
         )

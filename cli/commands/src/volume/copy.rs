@@ -7,6 +7,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use polyfs_access::mirrors;
+use polyfs_access::volume::allowance::Allowance;
 use polyfs_access::volume::clones::CloneError;
 use polyfs_access::volume::{self, history, policy, staging, succession};
 use polyfs_cli_support::output;
@@ -28,7 +29,7 @@ pub(crate) use self::staged::release_snapshots;
 use super::{Settings, to_row};
 use crate::cluster::{self, ClusterAccess};
 use crate::outcome::{failure, report};
-use crate::transfer::{describe, outage, volume_options};
+use crate::transfer::{describe, margin, outage, volume_options};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A live copy asks for the unmount once a pass is this short, or is not much shorter than the one before.
@@ -79,9 +80,14 @@ async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
         named,
         is_json: options.common.json,
         is_live: options.live,
+        allowance: Allowance::default(),
     };
     outage::check(access, plan.holder()).await?;
     let (staged, passes) = stage(plan, options).await?;
+    // The size of an earlier snapshot is not known.
+    if plan.named.is_none() {
+        (plan.allowance).announce(source.usage.bytes.saturating_sub(staged.usage.bytes));
+    }
     let mut job = Job {
         plan,
         staged,
@@ -195,7 +201,7 @@ impl Job<'_> {
         let (access, name) = (self.plan.access, &self.staged.record.name);
         if let Err(error) = &result {
             let cancel = format!("`polyfs volume remove {name} --now`");
-            if self.has_begun && !error.is::<Spoiled>() {
+            if self.has_begun && !error.is::<Spoiled>() && !margin::is_shortage(error) {
                 output::notice(&format!(
                     "run the command again to resume the copy, or delete it with {cancel}"
                 ));
@@ -222,7 +228,13 @@ impl Job<'_> {
         }
         let (kept, extras) = volume_options::read(access, source).await?;
         let passes = self.passes.as_mut().expect("a job begins with a session");
-        interruptible(&mut self.signals, passes.catch_up()).await?;
+        let work = margin::guard(
+            access,
+            self.staged.id,
+            &self.plan.allowance,
+            passes.catch_up(),
+        );
+        interruptible(&mut self.signals, work).await?;
         passes.seal().await?;
         let publish = async {
             volume_options::apply(access, &self.staged, from, &kept, &extras).await?;
@@ -242,7 +254,13 @@ impl Job<'_> {
                 self.passes = Passes::open(plan, &self.staged).await?;
             }
             let passes = self.passes.as_mut().ok_or_else(|| outdated(plan.source))?;
-            let original = interruptible(&mut self.signals, last_pass(plan, passes, new)).await?;
+            let work = margin::guard(
+                plan.access,
+                new,
+                &plan.allowance,
+                last_pass(plan, passes, new),
+            );
+            let original = interruptible(&mut self.signals, work).await?;
             passes.seal().await?;
             self.close().await;
             step("session closed");

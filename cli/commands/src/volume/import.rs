@@ -7,6 +7,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use polyfs_access::volume::allowance::Allowance;
 use polyfs_access::volume::{self, staging};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
@@ -22,7 +23,7 @@ use super::{Settings, check_erasure, set_erasure, to_row};
 use crate::cluster::{self, ClusterAccess};
 use crate::outcome::failure;
 use crate::snapshot_limit;
-use crate::transfer::{Session, copy, describe, local_failure, on_thread, progress_bar};
+use crate::transfer::{Session, copy, describe, local_failure, margin, on_thread, progress_bar};
 
 /// An open source, and what is known of its size.
 struct Input {
@@ -53,7 +54,7 @@ impl Input {
         })
     }
 
-    /// An estimate for the progress bar. For a directory it takes a scan.
+    /// An estimate of the data. For a directory it takes a scan.
     fn bytes(&self) -> Option<u64> {
         let Some(path) = &self.directory else {
             return self.archive_bytes;
@@ -114,7 +115,9 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
         let session = Session::open(client::open(access.clone(), config)).await?;
         access.await_level().await;
         let result = async {
-            let copied = fill(&session, options, input, &mut signals).await?;
+            let allowance = Allowance::default();
+            let work = fill(&session, options, input, &allowance, &mut signals);
+            let copied = margin::guard(access, staged.id, &allowance, work).await?;
             let staged = snapshot_limit::set(access, staged.clone(), limit).await?;
             anyhow::Ok((copied, publish(access, &staged, options).await?))
         };
@@ -187,17 +190,20 @@ async fn fill(
     session: &Session,
     options: &Import,
     mut input: Input,
+    allowance: &Allowance,
     signals: &mut ShutdownSignals,
 ) -> anyhow::Result<(Totals, bool)> {
     let (client, root) = (session.client.clone(), session.root);
     let overrides = options.create.options();
     let bar = progress_bar("importing", options.create.target.common.json);
-    let shown = bar.clone();
+    let (shown, allowance) = (bar.clone(), allowance.clone());
     let work = move || {
-        if let Some(bytes) = (!bar.is_hidden()).then(|| input.bytes()).flatten() {
+        if let Some(bytes) = input.bytes() {
             bar.set_length(bytes);
+            allowance.announce(bytes);
         }
-        let mut sink = polyfs_transfer::volume::writer(client, root, overrides)?;
+        let admission = margin::admission(&allowance);
+        let mut sink = polyfs_transfer::volume::writer(client, root, overrides, admission)?;
         let mut skipped = BTreeSet::new();
         let mut on_skip = |path: &EntryPath, name: &[u8]| {
             if skipped.insert(name.to_vec()) {

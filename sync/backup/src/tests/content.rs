@@ -278,3 +278,33 @@ fn the_target_shows_no_name_or_content() {
         }
     }
 }
+
+#[test]
+fn a_backup_reads_the_pages_of_a_sparse_file_and_not_its_chunks() {
+    let (target, mut source) = (new_target(false), Source::new());
+    for round in 0..2 {
+        for chunk in 0..4 {
+            let offset = (4 * round + chunk) * MIB + 7 * PAGE;
+            source
+                .volume
+                .write("image", offset, &noise(offset as u64, PAGE));
+        }
+        source.volume.resize("image", 4 * (round + 1) * MIB);
+        let (id, progress) = source.back_up(&target);
+        assert_eq!(progress.read_bytes, 4 * PAGE as u64);
+        assert_restores(&target, &id, &source.volume.tree());
+    }
+}
+
+#[test]
+fn a_path_of_any_length_is_backed_up() {
+    let (target, mut source) = (new_target(false), Source::new());
+    // The second is longer than any message.
+    for length in [70_000, 3 * MIB] {
+        let name = format!("d/{}", "x".repeat(length));
+        source.volume.write(&name, 0, b"deep");
+        source.volume.link(&name, &format!("{name}-link"));
+    }
+    let (id, _) = source.back_up(&target);
+    assert_restores(&target, &id, &source.volume.tree());
+}

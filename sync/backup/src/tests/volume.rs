@@ -232,4 +232,15 @@ impl SnapshotReader for Volume {
         };
         ready(Ok(chunks.iter().take(PAGE_ITEMS).map(changed).collect()))
     }
+
+    fn stored_pages(&self, snapshot: VolumeEra, chunk: ChunkName) -> Pending<PageMask> {
+        let (writes, first) = (
+            &self.at(snapshot.era).files[&chunk.ino].writes,
+            start(&chunk) / PAGE,
+        );
+        let pages = (0..256).filter(|page| writes.contains_key(&(first + usize::from(*page))));
+        ready(Ok(pages
+            .map(PageMask::single)
+            .fold(PageMask::NONE, PageMask::with)))
+    }
 }

@@ -212,3 +212,25 @@ fn only_the_same_stream_continues_an_interrupted_copy() {
     assert_eq!(fs::read(root.join("b")).unwrap(), b"2");
     assert_eq!(root.metadata().unwrap().mtime(), 2_000_000);
 }
+
+#[test]
+fn a_deep_tree_passes_through_an_archive_unless_it_omits_its_directories() {
+    let level = format!("{}/", "d".repeat(250));
+    let mut entries = Vec::from_iter((0..=270).map(|it| entry(level.repeat(it), Kind::Directory)));
+    let deepest = file(level.repeat(270) + "file", b"deep");
+    entries.push(deepest.clone());
+    let (scratch, archive) = (
+        tempfile::tempdir().unwrap(),
+        super::encode(&Recording(entries)),
+    );
+    extract(super::decode(&archive).unwrap().0, scratch.path()).unwrap();
+    let read = Recording::of(&mut *directory::reader(scratch.path()).unwrap()).unwrap();
+    let (last, data) = read.0.last().unwrap();
+    assert!((read.0.len(), &last.path, data) == (272, &deepest.0.path, &deepest.1));
+    let error = extract(vec![deepest], tempfile::tempdir().unwrap().path()).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .ends_with("its directories have no entries")
+    );
+}

@@ -8,6 +8,7 @@ mod update;
 mod writer;
 
 use std::io;
+use std::sync::Arc;
 
 use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
@@ -19,6 +20,9 @@ use crate::extract::Extractor;
 use crate::resume::Marker;
 use crate::walk::Walker;
 use crate::{EntryPath, Resumable, Sink, Source};
+
+/// Blocks until a writer may add this many bytes to its volume, or fails.
+pub type Admission = Arc<dyn Fn(u64) -> io::Result<()> + Send + Sync>;
 
 /// Reads the tree below `root`, or only the `selected` paths if there are any. It must not change, so the client should be one of a snapshot.
 pub fn reader(client: ClientHandle, root: Ino, selected: Vec<EntryPath>) -> Box<dyn Source> {
@@ -33,8 +37,9 @@ pub fn writer(
     client: ClientHandle,
     root: Ino,
     options: VolumeOptions,
+    admission: Admission,
 ) -> io::Result<Box<dyn Sink>> {
-    let destination = writer::Destination::new(Session::new(client, root), options)?;
+    let destination = writer::Destination::new(Session::new(client, root), options, admission)?;
     Ok(Box::new(Extractor::new(destination)?))
 }
 
@@ -44,9 +49,10 @@ pub fn resumable_writer(
     client: ClientHandle,
     root: Ino,
     stream_id: u64,
+    admission: Admission,
 ) -> io::Result<Box<dyn Resumable>> {
     let (session, marker) = (Session::new(client, root), Marker::new(stream_id));
-    let destination = writer::Destination::new(session, VolumeOptions::default())?;
+    let destination = writer::Destination::new(session, VolumeOptions::default(), admission)?;
     if !marker.is_in(&destination)? && !destination.is_empty()? {
         return Err(io::ErrorKind::DirectoryNotEmpty.into());
     }

@@ -9,23 +9,33 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply, XattrMode};
 use polyfs_schema::volume::VolumeOptions;
 
+use super::Admission;
 use super::session::{OpenFile, Session};
 use crate::extract::Filesystem;
 use crate::{Entry, Kind, Metadata};
 
+/// About what an inode and its name occupy.
+const INODE_BYTES: u64 = 1024;
+
 pub(super) struct Destination {
     pub(super) session: Session,
     options: VolumeOptions,
+    admission: Admission,
     /// The root's initial user and group. Directories without an entry keep them.
     owner: (u32, u32),
 }
 
 impl Destination {
-    pub(super) fn new(session: Session, options: VolumeOptions) -> io::Result<Self> {
+    pub(super) fn new(
+        session: Session,
+        options: VolumeOptions,
+        admission: Admission,
+    ) -> io::Result<Self> {
         let root = session.attr(Call::GetAttr { ino: session.root })?;
         Ok(Self {
             session,
             options,
+            admission,
             owner: (root.uid, root.gid),
         })
     }
@@ -48,6 +58,7 @@ impl Destination {
     }
 
     pub(super) fn make(&self, dir: Ino, name: &[u8], new: NewInode) -> io::Result<Ino> {
+        (self.admission)(INODE_BYTES)?;
         let name = name.to_vec();
         Ok(self.session.attr(Call::Make { dir, name, new })?.ino)
     }
@@ -136,6 +147,7 @@ impl Filesystem for Destination {
     }
 
     fn create(&self, &dir: &Ino, name: &[u8]) -> io::Result<OpenFile> {
+        (self.admission)(INODE_BYTES)?;
         let call = Call::Create {
             dir,
             name: name.to_vec(),
@@ -163,6 +175,7 @@ impl Filesystem for Destination {
 
     fn write(&self, file: &OpenFile, offset: u64, data: Vec<u8>) -> io::Result<()> {
         let length = data.len();
+        (self.admission)(length as u64)?;
         let call = Call::Write {
             ino: file.ino,
             handle: file.handle,

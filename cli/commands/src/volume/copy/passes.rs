@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use polyfs_access::volume::allowance::Allowance;
 use polyfs_access::{snapshot, volume};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::output;
@@ -27,7 +28,7 @@ use super::{Spoiled, staged, step};
 use crate::cluster::ClusterAccess;
 use crate::outcome::failure;
 use crate::transfer::reader::ClusterReader;
-use crate::transfer::{Session, copy_failure, outage, progress_bar};
+use crate::transfer::{Session, copy_failure, margin, outage, progress_bar};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two lines of progress, where there is no bar.
@@ -44,6 +45,7 @@ pub(super) struct Plan<'a> {
     pub(super) named: Option<SnapshotInfo>,
     pub(super) is_json: bool,
     pub(super) is_live: bool,
+    pub(super) allowance: Allowance,
 }
 
 impl Plan<'_> {
@@ -116,8 +118,9 @@ impl<'a> Passes<'a> {
     ) -> anyhow::Result<Option<Self>> {
         let session = open_session(plan.access, &staged.record.name).await?;
         let (client, root) = (session.client.clone(), session.root);
+        let admission = margin::admission(&plan.allowance);
         let load = move || {
-            let updater = Updater::new(client, root)?;
+            let updater = Updater::new(client, root, admission)?;
             let found = (updater.marker()?, updater.is_empty()?);
             std::io::Result::Ok((updater, found))
         };

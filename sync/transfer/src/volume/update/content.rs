@@ -16,6 +16,8 @@ use crate::volume::session::OpenFile;
 
 /// The chunks whose reads are in flight.
 const READ_AHEAD: usize = 6;
+/// The chunks whose queries for holes are in flight.
+const QUERIES_AHEAD: usize = 32;
 /// A new file is synced before each multiple of this size. An interrupted one is thus complete below the last that it has passed.
 const WINDOW_BYTES: u64 = 64 << 20;
 
@@ -39,7 +41,7 @@ pub(super) fn fill(
         if chunk.number * u64::from(CHUNK_BYTES) >= stored {
             writer.start(Patch {
                 number: chunk.number,
-                pages: pages_of(chunk.length),
+                pages: chunk.all_pages(),
                 chunk: Some(chunk),
             })?;
         }
@@ -87,6 +89,8 @@ struct Writer<'a> {
     file: &'a OpenFile,
     /// The file has no data that must become a hole, and the patches ascend.
     is_new: bool,
+    /// Each with the pages of its chunk that may hold data.
+    queries: VecDeque<(Patch, Pending<PageMask>)>,
     /// Each with the bytes of its chunk that are being read.
     reads: VecDeque<(Patch, Range<u32>, Pending<Bytes>)>,
     /// The end of the last write.
@@ -100,18 +104,40 @@ impl<'a> Writer<'a> {
             source,
             file,
             is_new,
+            queries: VecDeque::new(),
             reads: VecDeque::new(),
             end: 0,
         }
     }
 
-    /// One read spans all of a patch's pages, because a database changes many scattered ones.
     fn start(&mut self, patch: Patch) -> Result<(), Error> {
+        let pages = patch.pages;
+        let query = match patch
+            .chunk
+            .as_ref()
+            .filter(|it| pages.within(it.all_pages()) == it.all_pages())
+        {
+            Some(whole) => whole.data_pages(self.pass.target.reader),
+            None => Box::new(move || Ok(pages)),
+        };
+        self.queries.push_back((patch, query));
+        self.read_until(QUERIES_AHEAD - 1)
+    }
+
+    fn read_until(&mut self, in_flight: usize) -> Result<(), Error> {
+        while self.queries.len() > in_flight
+            && let Some((patch, query)) = self.queries.pop_front()
+        {
+            let pages = query().map_err(Error::reading(&self.source.path))?;
+            self.read(patch, pages)?;
+        }
+        Ok(())
+    }
+
+    /// One read spans all `pages`, because a database changes many scattered ones. The rest of the patch is holes.
+    fn read(&mut self, patch: Patch, pages: PageMask) -> Result<(), Error> {
         let length = patch.chunk.as_ref().map_or(0, |it| it.length);
-        let span = patch
-            .pages
-            .ranges()
-            .reduce(|first, last| first.start..last.end);
+        let span = pages.ranges().reduce(|first, last| first.start..last.end);
         let span = span.unwrap_or_default();
         let [start, end] = [span.start, span.end].map(|it| length.min(u32::from(it) * PAGE_BYTES));
         let read = match patch.chunk.as_ref().filter(|_| start < end) {
@@ -123,6 +149,7 @@ impl<'a> Writer<'a> {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
+        self.read_until(0)?;
         self.store_until(0)?;
         self.sync().map_err(Error::writing(&self.source.path))
     }

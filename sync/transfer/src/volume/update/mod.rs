@@ -19,6 +19,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::VolumeOptions;
 
+use super::Admission;
 use super::session::Session;
 use super::writer::Destination;
 use crate::extract::Filesystem as _;
@@ -57,8 +58,13 @@ pub struct Updater(Destination);
 
 impl Updater {
     /// `root` is the root of the volume to write.
-    pub fn new(client: ClientHandle, root: Ino) -> io::Result<Self> {
-        Destination::new(Session::new(client, root), VolumeOptions::default()).map(Self)
+    pub fn new(client: ClientHandle, root: Ino, admission: Admission) -> io::Result<Self> {
+        Destination::new(
+            Session::new(client, root),
+            VolumeOptions::default(),
+            admission,
+        )
+        .map(Self)
     }
 
     /// Whether the root has no entries.

@@ -103,7 +103,8 @@ impl Walk<'_> {
     }
 
     fn submit(&self, queue: &Queue<Job>, job: Job) -> Result<(), Error> {
-        if queue.is_full() {
+        // A directory would recurse, and a tree may be deeper than the stack.
+        if queue.is_full() && !matches!(job, Job::Directory(..)) {
             return self.run(queue, job);
         }
         queue.push(job);
