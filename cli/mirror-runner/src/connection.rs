@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_access::snapshot;
+use polyfs_access::volume::allowance::{Allowance, Shortage};
 use polyfs_access::volume::identity::Identities;
 use polyfs_access::volume::{self, succession};
 use polyfs_cli_support::{output, signals};
@@ -23,6 +24,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::VolumeInfo;
 use polyfs_schema::volume::identity::{NamedVolume, VolumeIdentity};
+use polyfs_transfer::volume::Admission;
 use tokio::runtime::Handle;
 
 use crate::progress::Progress;
@@ -34,6 +36,20 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
 /// After a signal, a stuck call may delay the exit this long. Exiting is safe at any point.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_BACK_BYTES_MAX: usize = 32 << 20;
+
+/// Keeps incoming files out of the space that applications need.
+fn admission(executor: Handle, access: ClusterAccess, volume: VolumeId) -> Admission {
+    let allowance = Allowance::default();
+    Arc::new(move |bytes| {
+        let acquired = executor.block_on(allowance.acquire(&access, volume, bytes));
+        acquired.map_err(|Shortage { node, .. }| {
+            let text = format!(
+                "no space left beside the margin that each node keeps for applications; the fullest node is {node}"
+            );
+            std::io::Error::new(std::io::ErrorKind::StorageFull, text)
+        })
+    })
+}
 
 /// A session on a volume, which ends when this is dropped.
 pub struct Connection {
@@ -76,9 +92,10 @@ impl Connection {
             drop(spawner.spawn(async move { exit_fenced(&name) }))
         }));
         let volume = session.stat(session.root)?.volume;
+        let admission = admission(executor.clone(), access.clone(), volume);
         let history = executor.block_on(history(&access, volume))?;
         let volume = executor.block_on(Identities::fetch(&access))?.of(volume);
-        let tree = Arc::new(VolumeTree::new(session)?);
+        let tree = Arc::new(VolumeTree::new(session, admission)?);
         Ok(Self {
             executor,
             access,

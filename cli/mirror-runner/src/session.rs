@@ -196,6 +196,7 @@ fn to_io(error: FsError, waited: Duration) -> io::Error {
         FsError::NameTooLong => ErrorKind::InvalidFilename,
         FsError::NoSpace => ErrorKind::StorageFull,
         FsError::QuotaExceeded => ErrorKind::QuotaExceeded,
+        FsError::NoSuchAddress => ErrorKind::UnexpectedEof,
         FsError::Unsupported => ErrorKind::Unsupported,
         // An outage ends the round. Damage fails sooner, and concerns one file.
         FsError::Io if waited >= CALL_DEADLINE / 2 => {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use polyfs_mirror::sparse::{Dense, Sparse};
 use polyfs_mirror::{
     Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, Space, Stability, TreePath,
     Upload, Version, Xattrs, sparse,
@@ -14,6 +15,7 @@ use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewIno
 use polyfs_schema::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, OpenFlags, RenameMode, Reply};
+use polyfs_transfer::volume::Admission;
 use polyfs_transfer::volume::session::{OpenFile, unexpected};
 
 use crate::reader::{FileReader, version};
@@ -33,6 +35,7 @@ pub(crate) enum Frozen<'a> {
 
 pub(crate) struct VolumeTree {
     live: Session,
+    admission: Admission,
     /// The owner of the root, who gets incoming files that have none.
     default_owner: (u32, u32),
     /// Versions under which the content may have changed.
@@ -50,10 +53,11 @@ pub(crate) struct VolumeTree {
 }
 
 impl VolumeTree {
-    pub(crate) fn new(live: Session) -> io::Result<Self> {
+    pub(crate) fn new(live: Session, admission: Admission) -> io::Result<Self> {
         let root = live.stat(live.root)?;
         Ok(Self {
             live,
+            admission,
             default_owner: (root.uid, root.gid),
             rewritten: RwLock::default(),
             snapshot: RwLock::default(),
@@ -228,7 +232,7 @@ impl VolumeTree {
         &self,
         path: &TreePath,
         upload: &Upload,
-        content: &mut dyn Read,
+        content: &mut dyn Sparse,
     ) -> io::Result<Attr> {
         let new = self.new_inode(FileKind::Regular, upload.attributes);
         let wanted = Attributes {
@@ -253,7 +257,7 @@ impl VolumeTree {
             resize(&file, upload.offset)?;
             file
         };
-        append(&file, upload, content)?;
+        append(&file, upload, content, &self.admission)?;
         // Writing clears set-id bits, and a set-group-ID directory overrides the group.
         self.apply(self.live.stat(file.ino)?, wanted)
     }
@@ -304,10 +308,17 @@ fn resize(file: &OpenFile, size: u64) -> io::Result<()> {
 }
 
 /// Writes `content` durably at the file's end. Pages of zeros become holes.
-fn append(file: &OpenFile, upload: &Upload, content: &mut dyn Read) -> io::Result<()> {
+fn append(
+    file: &OpenFile,
+    upload: &Upload,
+    content: &mut dyn Sparse,
+    admission: &Admission,
+) -> io::Result<()> {
     let (ino, handle) = (file.ino, file.handle);
     let (mut offset, mut ends_in_hole) = (upload.offset, false);
     loop {
+        let hole = content.skip_hole(u64::MAX)?;
+        (offset, ends_in_hole) = (offset + hole, ends_in_hole || hole > 0);
         let expected = upload.size.saturating_sub(offset).min(CHUNK_BYTES);
         let mut block = Vec::with_capacity(usize::try_from(expected).expect("at most one chunk"));
         let length = content.take(CHUNK_BYTES).read_to_end(&mut block)? as u64;
@@ -317,6 +328,7 @@ fn append(file: &OpenFile, upload: &Upload, content: &mut dyn Read) -> io::Resul
         let (extents, block) = (sparse::extents(offset, &block), Bytes::from(block));
         ends_in_hole = extents.last().is_none_or(|last| last.end < block.len());
         for extent in extents {
+            admission(extent.len() as u64)?;
             file.session.call(Call::Write {
                 ino,
                 handle,
@@ -381,6 +393,15 @@ impl Remote for VolumeTree {
     }
 
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
+        Ok(self.read_sparse(path, entry, offset)?)
+    }
+
+    fn read_sparse(
+        &self,
+        path: &TreePath,
+        entry: &Entry,
+        offset: u64,
+    ) -> io::Result<Box<dyn Sparse + '_>> {
         let source = self.source();
         let found = source.lookup(path)?;
         let frozen = self.frozen.read().get(&found.ino).cloned();
@@ -393,7 +414,7 @@ impl Remote for VolumeTree {
             let mut target =
                 io::Cursor::new(session.start(Call::ReadLink { ino: attr.ino }).data()?);
             target.set_position(offset);
-            return Ok(Box::new(target));
+            return Ok(Box::new(Dense(target)));
         }
         let (file, path) = (session.open(&attr, false)?, path.clone());
         let on_change = is_checked.then_some(move || self.changed(&path));
@@ -401,6 +422,20 @@ impl Remote for VolumeTree {
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
+        self.write_sparse(path, upload, upload.size, &mut Dense(content))
+    }
+
+    fn stores_holes(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn write_sparse(
+        &self,
+        path: &TreePath,
+        upload: &Upload,
+        _: u64,
+        content: &mut dyn Sparse,
+    ) -> io::Result<Entry> {
         let attr = match upload.kind {
             Kind::Symlink => self.write_link(path, upload, content)?,
             _ => self.write_file(path, upload, content)?,

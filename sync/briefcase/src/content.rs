@@ -31,6 +31,7 @@ pub(crate) fn copy_out(chunk: &[u8], start: usize, buffer: &mut [u8]) {
 
 /// A chunk's address and the bytes to store, which exclude final zeros. `None` if it is all zeros and so becomes a hole.
 pub(crate) fn address(chunk: &[u8]) -> Option<(Digest, &[u8])> {
-    let stored = &chunk[..=chunk.iter().rposition(|&byte| byte != 0)?];
+    let end = polyfs_mirror::sparse::extents(0, chunk).pop()?.end;
+    let stored = &chunk[..=chunk[..end].iter().rposition(|&byte| byte != 0)?];
     Some((Digest::of(stored), stored))
 }

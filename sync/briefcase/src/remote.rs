@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use polyfs_mirror::sparse::{Dense, Sparse};
 use polyfs_mirror::{
     self as mirror, Attributes, Capabilities, Entry, Remote, Rename, TreePath, Upload, Version,
     Writes,
@@ -38,12 +39,20 @@ impl BriefcaseRemote {
     }
 
     /// Stores the content of `node`. About `new_bytes` of it are unlikely to be stored already.
-    fn import(&self, node: &mut Node, source: &mut dyn Read, mut new_bytes: u64) -> io::Result<()> {
-        let (mut hasher, mut chunk) = (blake3::Hasher::new(), Vec::new());
-        for index in 0.. {
+    fn import(
+        &self,
+        node: &mut Node,
+        source: &mut dyn Sparse,
+        mut new_bytes: u64,
+    ) -> io::Result<()> {
+        let (mut hasher, mut chunk) = (mirror::Hasher::default(), Vec::new());
+        loop {
+            hasher.update_zeros(source.skip_hole(u64::MAX)?);
+            let (index, rest) = content::locate(hasher.count(), CHUNK_BYTES);
             chunk.clear();
-            let length = source.take(CHUNK_BYTES).read_to_end(&mut chunk)? as u64;
-            hasher.update(&chunk);
+            chunk.resize(rest.start, 0);
+            let length = source.take(rest.len() as u64).read_to_end(&mut chunk)?;
+            hasher.update(&chunk[rest.start..]);
             if let Some((digest, stored)) = content::address(&chunk) {
                 let mut store = self.store.lock();
                 if !store.packs.contains(&digest) {
@@ -57,12 +66,11 @@ impl BriefcaseRemote {
                 node.chunks.insert(index, digest);
                 new_bytes = new_bytes.saturating_sub(stored.len() as u64);
             }
-            node.size += length;
-            if length < CHUNK_BYTES {
+            if length < rest.len() {
                 break;
             }
         }
-        node.hash = Some(Digest(hasher.finalize().into()));
+        (node.size, node.hash) = (hasher.count(), Some(Digest(hasher.finalize())));
         Ok(())
     }
 }
@@ -117,6 +125,19 @@ impl Read for Reader<'_> {
     }
 }
 
+impl Sparse for Reader<'_> {
+    fn skip_hole(&mut self, limit: u64) -> io::Result<u64> {
+        let next = self.node.chunks.range(self.offset / CHUNK_BYTES..).next();
+        let start = next.map_or(u64::MAX, |(index, _)| index.saturating_mul(CHUNK_BYTES));
+        let skipped = start
+            .min(self.node.size)
+            .saturating_sub(self.offset)
+            .min(limit);
+        self.offset += skipped;
+        Ok(skipped)
+    }
+}
+
 impl Remote for BriefcaseRemote {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
@@ -141,12 +162,16 @@ impl Remote for BriefcaseRemote {
         Ok(self.store.lock().tree.get(path).ok().map(entry))
     }
 
-    fn read(
+    fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
+        Ok(self.read_sparse(path, entry, offset)?)
+    }
+
+    fn read_sparse(
         &self,
         path: &TreePath,
         expected: &Entry,
         offset: u64,
-    ) -> io::Result<Box<dyn Read + '_>> {
+    ) -> io::Result<Box<dyn Sparse + '_>> {
         let node = self.store.lock().tree.get(path)?.clone();
         if entry(&node).version != expected.version {
             return Err(io::Error::other("the file has changed"));
@@ -160,7 +185,11 @@ impl Remote for BriefcaseRemote {
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
-        self.write_sparse(path, upload, upload.size, content)
+        self.write_sparse(path, upload, upload.size, &mut Dense(content))
+    }
+
+    fn stores_holes(&self) -> io::Result<bool> {
+        Ok(true)
     }
 
     fn inode(&self, path: &TreePath) -> io::Result<Option<mirror::Inode>> {
@@ -173,7 +202,7 @@ impl Remote for BriefcaseRemote {
         path: &TreePath,
         upload: &Upload,
         data_bytes: u64,
-        content: &mut dyn Read,
+        content: &mut dyn Sparse,
     ) -> io::Result<Entry> {
         let old = self.stat(path)?;
         if old.map(|old| old.version) != upload.replaces {

@@ -1,6 +1,6 @@
 //! The progress of a large transfer, kept in the name of its temporary file (docs/reference/format.md).
 
-use crate::{Entry, TreePath, Version};
+use crate::{Entry, Hasher, TreePath, Version};
 
 /// States that the first `length` bytes of a temporary file are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,14 +27,12 @@ pub(crate) fn version_key(source: &Entry) -> u128 {
     u128::from_be_bytes(Version::of(&parts.concat()).0)
 }
 
-fn short_hash(prefix: &blake3::Hasher) -> u128 {
-    let mut bytes = [0; 16];
-    prefix.finalize_xof().fill(&mut bytes);
-    u128::from_be_bytes(bytes)
+fn short_hash(prefix: &Hasher) -> u128 {
+    u128::from_be_bytes(*prefix.finalize().first_chunk().expect("a hash is longer"))
 }
 
 impl Checkpoint {
-    pub(crate) fn new(path: &TreePath, source: &Entry, prefix: &blake3::Hasher) -> Self {
+    pub(crate) fn new(path: &TreePath, source: &Entry, prefix: &Hasher) -> Self {
         Self {
             path: path_key(path),
             version: version_key(source),
@@ -63,7 +61,7 @@ impl Checkpoint {
     }
 
     /// Whether `prefix` has seen exactly the durable bytes.
-    pub(crate) fn matches(&self, prefix: &blake3::Hasher) -> bool {
+    pub(crate) fn matches(&self, prefix: &Hasher) -> bool {
         self.hash == short_hash(prefix)
     }
 }
@@ -79,8 +77,11 @@ mod tests {
             (checkpoint.path, checkpoint.version, checkpoint.length),
             (10, 11, 3)
         );
-        assert!(checkpoint.matches(blake3::Hasher::new().update(b"abc")));
-        assert!(!checkpoint.matches(blake3::Hasher::new().update(b"abd")));
+        for (prefix, matches) in [(b"abc", true), (b"abd", false)] {
+            let mut hasher = Hasher::default();
+            hasher.update(prefix);
+            assert_eq!(checkpoint.matches(&hasher), matches);
+        }
         for other in ["", "a", "a-b-3", "a-b-3-c-d", "a-b-03-c", "a-b-3-c.old"] {
             assert_eq!(Checkpoint::parse(other.as_bytes()), None, "{other}");
         }

@@ -3,11 +3,12 @@
 //! Each path is resolved from the root's descriptor one component at a time with `O_NOFOLLOW`, so no link leads outside.
 
 mod mounts;
+mod reader;
 mod xattrs;
 
 use std::{
     fs::{self, File, Permissions},
-    io::{self, ErrorKind, Read, Seek, SeekFrom},
+    io::{self, ErrorKind, Read},
     os::unix::{
         ffi::OsStringExt,
         fs::{FileExt, MetadataExt, PermissionsExt, fchown},
@@ -36,7 +37,7 @@ use crate::{
     Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, Space, Stability, TreePath,
     Upload, Version, Xattrs,
     pass::{changed, covered, is_fatal, unix_time},
-    sparse,
+    sparse::{self, Dense, Sparse},
 };
 
 const DIRECTORY_HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_DIRECTORY);
@@ -314,7 +315,7 @@ fn apply_attributes(file: &File, attributes: Attributes) -> io::Result<()> {
     Ok(())
 }
 
-fn write_content(file: &File, upload: &Upload, content: &mut dyn Read) -> io::Result<()> {
+fn write_content(file: &File, upload: &Upload, content: &mut dyn Sparse) -> io::Result<()> {
     let capacity = upload
         .size
         .saturating_sub(upload.offset)
@@ -323,6 +324,7 @@ fn write_content(file: &File, upload: &Upload, content: &mut dyn Read) -> io::Re
     let mut buffer = vec![0; usize::try_from(capacity).expect("at most a mebibyte")];
     let (mut position, mut written, mut flushed) = (upload.offset, upload.offset, upload.offset);
     loop {
+        position += content.skip_hole(u64::MAX)?;
         let count = content.read(&mut buffer)?;
         if count == 0 {
             return if written == position {
@@ -437,21 +439,44 @@ impl Remote for Directory {
     }
 
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
+        Ok(self.read_sparse(path, entry, offset)?)
+    }
+
+    fn read_sparse(
+        &self,
+        path: &TreePath,
+        entry: &Entry,
+        offset: u64,
+    ) -> io::Result<Box<dyn Sparse + '_>> {
         let (dir, name) = self.root()?.locate(path)?;
         if entry.kind == Kind::Symlink {
-            return Ok(Box::new(io::Cursor::new(
+            return Ok(Box::new(Dense(io::Cursor::new(
                 fcntl::readlinkat(&dir, name)?.into_vec(),
-            )));
+            ))));
         }
-        let mut file = open_at(&dir, name, OFlag::O_RDONLY)?;
-        if !file.metadata()?.is_file() {
+        let file = open_at(&dir, name, OFlag::O_RDONLY)?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() {
             return Err(changed());
         }
-        file.seek(SeekFrom::Start(offset))?;
-        Ok(Box::new(file))
+        Ok(Box::new(reader::Reader::new(file, &metadata, offset)))
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
+        self.write_sparse(path, upload, upload.size, &mut Dense(content))
+    }
+
+    fn stores_holes(&self) -> io::Result<bool> {
+        Ok(!self.root()?.windows)
+    }
+
+    fn write_sparse(
+        &self,
+        path: &TreePath,
+        upload: &Upload,
+        _: u64,
+        content: &mut dyn Sparse,
+    ) -> io::Result<Entry> {
         let root = self.root()?;
         let (dir, name) = root.locate(path)?;
         if upload.kind == Kind::Symlink {

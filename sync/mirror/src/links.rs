@@ -40,7 +40,13 @@ fn link(pass: &Pass<'_>, source: &TreePath, path: &TreePath, expected: Content) 
     let tree = &pass.trees[Side::Left];
     let entry = tree.remote.stat(path)?.ok_or_else(changed)?;
     let entry = Entry {
-        hash: Some(transfer::hash(pass, Side::Left, path, &entry)?),
+        hash: Some(transfer::hash(
+            pass,
+            Side::Left,
+            path,
+            &entry,
+            &[Some(expected.hash)],
+        )?),
         ..entry
     };
     if Content::of(&entry) != Some(expected) {

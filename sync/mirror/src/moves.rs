@@ -123,7 +123,9 @@ impl<'a> Matcher<'a> {
         // The copy meets a failure again, and reports it.
         let hashes = parallel::map(pass.threads(), &candidates, |(item, entry)| {
             match entry.hash {
-                None if !pass.is_stopping() => transfer::hash(pass, from, &item.path, entry).ok(),
+                None if !pass.is_stopping() => {
+                    transfer::hash(pass, from, &item.path, entry, &[]).ok()
+                }
                 known => known,
             }
         });

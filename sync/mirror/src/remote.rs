@@ -8,8 +8,9 @@ use std::{
 };
 
 use crate::TreePath;
+use crate::sparse::{Dense, Sparse};
 
-/// The unkeyed BLAKE3 hash of a file's content or a symbolic link's target.
+/// The [hash](crate::Hasher) of a file's content or a symbolic link's target.
 pub type Hash = [u8; 32];
 
 /// Extended attributes by name. They include POSIX ACLs, in Linux's format.
@@ -300,6 +301,16 @@ pub trait Remote: Send + Sync {
     /// Streams, from byte `offset`, the file or link that `list` or `stat` described as `entry`.
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>>;
 
+    /// Like [`Self::read`], with the holes that the tree can find.
+    fn read_sparse(
+        &self,
+        path: &TreePath,
+        entry: &Entry,
+        offset: u64,
+    ) -> io::Result<Box<dyn Sparse + '_>> {
+        Ok(Box::new(Dense(self.read(path, entry, offset)?)))
+    }
+
     /// Like [`Self::read`], for a range within the file. No more than that crosses the network.
     fn read_range(&self, path: &TreePath, entry: &Entry, range: Range<u64>) -> io::Result<Vec<u8>> {
         let length = range.end.saturating_sub(range.start);
@@ -340,15 +351,20 @@ pub trait Remote: Send + Sync {
     /// Makes the content and the name, or the absence, of each path durable.
     fn sync(&self, paths: &[TreePath]) -> io::Result<()>;
 
-    /// Like [`Self::write`], for a file that is expected to have only `data_bytes` outside its holes.
+    /// Like [`Self::write`], for a file that is expected to have at most `data_bytes` outside its holes.
     fn write_sparse(
         &self,
         path: &TreePath,
         upload: &Upload,
         _data_bytes: u64,
-        content: &mut dyn Read,
+        content: &mut dyn Sparse,
     ) -> io::Result<Entry> {
         self.write(path, upload, content)
+    }
+
+    /// Whether [`Self::write_sparse`] takes neither time nor space for holes.
+    fn stores_holes(&self) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// The extended attributes of a file or directory. A change of a file's must change its version.

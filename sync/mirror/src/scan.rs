@@ -9,6 +9,7 @@ use crate::{
     Base, Entry, Error, Event, Kind, Side, TreePath,
     access::Access,
     case::fold,
+    hasher::is_plain,
     history,
     listing::{self, Listing},
     pass::Pass,
@@ -233,7 +234,8 @@ impl Scanner<'_> {
                 .as_ref()
                 .is_some_and(|base| base.matches(side, entry))
         {
-            entry.hash = Some(transfer::hash(self.pass, side, &item.path, entry)?);
+            let known = [entry.hash];
+            entry.hash = Some(transfer::hash(self.pass, side, &item.path, entry, &known)?);
         }
         Ok(())
     }
@@ -265,8 +267,10 @@ impl Scanner<'_> {
             let may_have_returned =
                 pass.options.two_way && entry.hash.is_none() && history::is_older(&item, side);
             if item.needs_hash(side, intent) || may_have_returned {
+                let known = [base.map(|it| it.content), item.content(side.other())]
+                    .map(|it| it.filter(|it| it.size == entry.size).map(|it| it.hash));
                 item.entries[side] = Some(Entry {
-                    hash: Some(transfer::hash(pass, side, path, &entry)?),
+                    hash: Some(transfer::hash(pass, side, path, &entry, &known)?),
                     ..entry
                 });
             }
@@ -325,9 +329,14 @@ impl Scanner<'_> {
                 },
             };
         }
-        Ok(found.map(|entry| Entry {
-            hash: entry.hash.or_else(|| Some(known(&entry)?.content.hash)),
-            ..entry
+        Ok(found.map(|entry| {
+            // A briefcase and the base may have their hashes from different releases.
+            let agreed = known(&entry).map(|it| it.content.hash);
+            let is_comparable = |own: &_| agreed.is_none_or(|it| is_plain(&it) == is_plain(own));
+            Entry {
+                hash: entry.hash.filter(is_comparable).or(agreed),
+                ..entry
+            }
         }))
     }
 

@@ -1,8 +1,39 @@
-//! Finds the parts of a buffer that must be written, so that the rest stays a hole.
+//! Streams that can skip their holes, and the parts of a buffer that must be written.
 
+use std::io::{self, Read};
 use std::ops::Range;
 
-const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
+
+/// A file's content. Reading it yields zeros for its holes.
+pub trait Sparse: Read {
+    /// Skips the hole at the current position, up to `limit` bytes, and returns their number. It need not find every hole.
+    fn skip_hole(&mut self, limit: u64) -> io::Result<u64>;
+}
+
+/// A stream whose holes are not known.
+pub struct Dense<R>(pub R);
+
+impl<R: Read> Read for Dense<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl<R: Read> Sparse for Dense<R> {
+    fn skip_hole(&mut self, _: u64) -> io::Result<u64> {
+        Ok(0)
+    }
+}
+
+impl<S: Sparse> Sparse for io::Take<&mut S> {
+    fn skip_hole(&mut self, limit: u64) -> io::Result<u64> {
+        let left = self.limit();
+        let skipped = self.get_mut().skip_hole(limit.min(left))?;
+        self.set_limit(left - skipped);
+        Ok(skipped)
+    }
+}
 
 /// The ranges of `data`, which belongs at `offset` in a file, outside pages of zeros.
 #[must_use]

@@ -1,12 +1,14 @@
 //! Reading, hashing and copying the content of one file.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 
 use crate::{
-    Attributes, Entry, Event, Hash, Kind, Rename, Side, Stability, TreePath, Upload,
+    Attributes, Entry, Event, Hash, Hasher, Kind, Rename, Side, Stability, TreePath, Upload,
     checkpoint::{Checkpoint, path_key, version_key},
+    hasher::is_plain,
     pass::{Pass, changed, is_fatal},
     planted,
+    sparse::{Dense, Sparse},
 };
 
 /// Hashes what it reads, and reports end of file only if that was the expected version, which may have grown since.
@@ -16,8 +18,8 @@ struct VerifiedReader<'a> {
     path: &'a TreePath,
     entry: &'a Entry,
     /// `None` after the verified end of the file.
-    inner: Option<Box<dyn Read + 'a>>,
-    hasher: blake3::Hasher,
+    inner: Option<Box<dyn Sparse + 'a>>,
+    hasher: Hasher,
     counts_progress: bool,
 }
 
@@ -28,9 +30,13 @@ impl<'a> VerifiedReader<'a> {
         side: Side,
         path: &'a TreePath,
         entry: &'a Entry,
-        hasher: blake3::Hasher,
+        hasher: Hasher,
     ) -> io::Result<Self> {
-        let inner = Some(pass.trees[side].remote.read(path, entry, hasher.count())?);
+        let inner = Some(
+            pass.trees[side]
+                .remote
+                .read_sparse(path, entry, hasher.count())?,
+        );
         Ok(Self {
             pass,
             side,
@@ -45,11 +51,15 @@ impl<'a> VerifiedReader<'a> {
     /// Hashes up to `limit` more bytes.
     fn consume(&mut self, limit: u64) -> io::Result<()> {
         let capacity = usize::try_from(self.entry.size.clamp(1 << 13, 1 << 18)).expect("clamped");
-        io::copy(
-            &mut BufReader::with_capacity(capacity, self.take(limit)),
-            &mut io::sink(),
-        )
-        .map(drop)
+        let (mut buffer, mut content) = (vec![0; capacity], self.take(limit));
+        loop {
+            content.skip_hole(u64::MAX)?;
+            match content.read(&mut buffer) {
+                Ok(0) => return Ok(()),
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+                _ => {}
+            }
+        }
     }
 
     /// Whether the file has only been appended to, so that what was read is a state that it had.
@@ -57,14 +67,14 @@ impl<'a> VerifiedReader<'a> {
     /// A second read must find the same bytes, and before them those of an earlier attempt at a shorter length.
     fn has_only_grown(&self, now: &Entry) -> io::Result<bool> {
         let tree = &self.pass.trees[self.side];
-        let read = (self.entry.size, Hash::from(self.hasher.finalize()));
+        let read = (self.entry.size, self.hasher.finalize());
         if (self.entry.kind, now.kind) != (Kind::File, Kind::File) || now.size <= read.0 {
             return Ok(false);
         }
         let earlier = tree.growing.lock().get(self.path).copied();
         if let Some(earlier) = earlier.filter(|it| it.0 < read.0) {
             let mut again =
-                VerifiedReader::open(self.pass, self.side, self.path, now, blake3::Hasher::new())?;
+                VerifiedReader::open(self.pass, self.side, self.path, now, Hasher::default())?;
             let mut matches = |(length, hash): (u64, Hash)| {
                 again
                     .consume(length - again.hasher.count())
@@ -100,7 +110,7 @@ impl<'a> VerifiedReader<'a> {
         if self.read(&mut [0])? != 0 {
             return Err(io::Error::other("the target stored only part of the file"));
         }
-        Ok(self.hasher.finalize().into())
+        Ok(self.hasher.finalize())
     }
 }
 
@@ -119,7 +129,7 @@ impl Read for VerifiedReader<'_> {
         if remaining == 0 {
             let has_more = inner.read(&mut [0])? != 0;
             // Some servers have few connections, and the checks need one.
-            self.inner = Some(Box::new(io::empty()));
+            self.inner = Some(Box::new(Dense(io::empty())));
             self.verify_end(has_more)?;
             self.inner = None;
             return Ok(0);
@@ -137,20 +147,56 @@ impl Read for VerifiedReader<'_> {
     }
 }
 
-/// Reads and hashes a file or link.
+impl Sparse for VerifiedReader<'_> {
+    fn skip_hole(&mut self, limit: u64) -> io::Result<u64> {
+        let remaining = self.entry.size.saturating_sub(self.hasher.count());
+        let Some(inner) = &mut self.inner else {
+            return Ok(0);
+        };
+        let skipped = inner.skip_hole(limit.min(remaining))?;
+        self.hasher.update_zeros(skipped);
+        if self.counts_progress && skipped > 0 {
+            self.pass.outcome().report.bytes += skipped;
+            self.pass.observer.event(Event::Transferred(skipped));
+        }
+        Ok(skipped)
+    }
+}
+
+/// Reads and hashes a file or link. `known` are the hashes of files of its size that the result will be compared with.
+///
+/// Release 0.4.0 recorded a plain hash for every file. If that of this file is among `known`, it is the result.
 pub(crate) fn hash(
     pass: &Pass<'_>,
     side: Side,
     path: &TreePath,
     entry: &Entry,
+    known: &[Option<Hash>],
 ) -> io::Result<Hash> {
-    let mut reader = VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
-    reader.consume(u64::MAX)?;
-    reader.finish()
+    let compute = |hasher| {
+        let mut reader = VerifiedReader::open(pass, side, path, entry, hasher)?;
+        reader.consume(u64::MAX)?;
+        reader.finish()
+    };
+    let hash = compute(Hasher::default())?;
+    if is_plain(&hash) || known.contains(&Some(hash)) || !known.iter().flatten().any(is_plain) {
+        return Ok(hash);
+    }
+    let plain = compute(Hasher::plain())?;
+    Ok(if known.contains(&Some(plain)) {
+        plain
+    } else {
+        hash
+    })
 }
 
 /// Smaller files are not worth a query about holes or free space.
 pub(crate) const LARGE_BYTES: u64 = 1 << 20;
+
+/// A target without holes gets no file with more bytes in holes than this, and than [`HOLES_PER_BYTE_MAX`] times its data.
+/// The zeros would hold up all other files for hours.
+const HOLE_BYTES_MAX: u64 = 16 << 30;
+const HOLES_PER_BYTE_MAX: u64 = 100;
 
 /// How much of a file is not in holes, at most.
 pub(crate) fn data_bytes(pass: &Pass<'_>, side: Side, path: &TreePath, entry: &Entry) -> u64 {
@@ -170,7 +216,7 @@ pub(crate) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    fn open(&self, hasher: blake3::Hasher) -> io::Result<VerifiedReader<'_>> {
+    fn open(&self, hasher: Hasher) -> io::Result<VerifiedReader<'_>> {
         let reader =
             VerifiedReader::open(self.pass, self.to.other(), self.path, self.source, hasher)?;
         Ok(VerifiedReader {
@@ -187,9 +233,27 @@ impl Transfer<'_> {
         }
     }
 
+    /// How much the target has to store. Fails if that is out of all proportion to the file's data.
+    fn stored_bytes(&self) -> io::Result<u64> {
+        let data = data_bytes(self.pass, self.to.other(), self.path, self.source);
+        let holes = self.source.size - data;
+        if holes == 0 || self.pass.trees[self.to].remote.stores_holes()? {
+            return Ok(data);
+        }
+        if holes > HOLE_BYTES_MAX.max(data.saturating_mul(HOLES_PER_BYTE_MAX)) {
+            let message = format!(
+                "it has {} GiB of holes, which this target would store as zeros; mirror it to a directory or over OpenSSH, or back it up",
+                holes >> 30
+            );
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+        }
+        Ok(self.source.size)
+    }
+
     /// Writes to the final path of a tree with atomic writes. The result has its hash.
     pub(crate) fn write_in_place(&self, replaces: Option<Entry>) -> io::Result<Entry> {
-        let mut reader = self.open(blake3::Hasher::new())?;
+        let stored_bytes = self.stored_bytes()?;
+        let mut reader = self.open(Hasher::default())?;
         let upload = Upload {
             replaces: replaces.map(|entry| entry.version),
             ..self.upload()
@@ -197,7 +261,7 @@ impl Transfer<'_> {
         let written = self.pass.trees[self.to].remote.write_sparse(
             self.path,
             &upload,
-            data_bytes(self.pass, self.to.other(), self.path, self.source),
+            stored_bytes,
             &mut reader,
         )?;
         Ok(Entry {
@@ -213,8 +277,10 @@ impl Transfer<'_> {
             .temporary_dir
             .join(format!("{:x}", path_key(self.path)))?;
         tree.prepare_parents(&temporary)?;
+        // The number of checkpoints follows the data.
+        let stretch = (self.source.size / self.stored_bytes()?.max(1)).max(1);
         let segment = match tree.remote.can_resume() {
-            true => self.pass.options.segment_bytes,
+            true => self.pass.options.segment_bytes.saturating_mul(stretch),
             false => u64::MAX,
         };
         let written = match self.write_segments(&mut temporary, segment) {
@@ -252,7 +318,12 @@ impl Transfer<'_> {
                 offset,
                 ..Upload::file(offset + segment)
             };
-            remote.write(temporary, &upload, &mut reader.by_ref().take(segment))?;
+            remote.write_sparse(
+                temporary,
+                &upload,
+                segment,
+                &mut reader.by_ref().take(segment),
+            )?;
             remote.sync(std::slice::from_ref(temporary))?;
             let checkpoint = Checkpoint::new(self.path, self.source, &reader.hasher);
             let renamed = tree.temporary_dir.join(checkpoint.name())?;
@@ -260,12 +331,13 @@ impl Transfer<'_> {
             *temporary = renamed;
             offset += segment;
         }
-        let written = remote.write(
+        let written = remote.write_sparse(
             temporary,
             &Upload {
                 offset,
                 ..self.upload()
             },
+            self.source.size - offset,
             &mut reader,
         )?;
         if written.size != self.source.size {
@@ -281,10 +353,10 @@ impl Transfer<'_> {
     }
 
     /// Points `temporary` to a usable checkpoint, if there is one, and hashes the part that need not be written again.
-    fn resume(&self, temporary: &mut TreePath, segment: u64) -> io::Result<blake3::Hasher> {
+    fn resume(&self, temporary: &mut TreePath, segment: u64) -> io::Result<Hasher> {
         let (pass, tree) = (self.pass, &self.pass.trees[self.to]);
         if self.source.kind != Kind::File || self.source.size <= segment {
-            return Ok(blake3::Hasher::new());
+            return Ok(Hasher::default());
         }
         for (name, partial) in tree.remote.list(&tree.temporary_dir)? {
             let Some(checkpoint) =
@@ -305,8 +377,7 @@ impl Transfer<'_> {
                 } else {
                     (self.to.other(), self.path, self.source)
                 };
-                let mut reader =
-                    VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
+                let mut reader = VerifiedReader::open(pass, side, path, entry, Hasher::default())?;
                 reader.consume(length)?;
                 if checkpoint.matches(&reader.hasher) {
                     temporary.clone_from(&place);
@@ -317,6 +388,6 @@ impl Transfer<'_> {
             }
             tree.remote.remove_file(&place)?;
         }
-        Ok(blake3::Hasher::new())
+        Ok(Hasher::default())
     }
 }

@@ -78,7 +78,7 @@ pub(crate) fn keep_as_conflict(
     let tree = &pass.trees[side];
     let hash = entry
         .hash
-        .map_or_else(|| transfer::hash(pass, side, from, entry), Ok)?;
+        .map_or_else(|| transfer::hash(pass, side, from, entry, &[]), Ok)?;
     let dir = path.parent().unwrap_or_default();
     for attempt in 0..100 {
         let copy = dir.join(plan::conflict_name(
@@ -130,7 +130,13 @@ impl Displaced {
         };
         let intact = (now.kind, now.size, now.mtime_ns) == (old.kind, old.size, old.mtime_ns)
             && (old.stability == Stability::Settled
-                || Some(transfer::hash(pass, self.side, &self.place, &now)?) == old.hash);
+                || Some(transfer::hash(
+                    pass,
+                    self.side,
+                    &self.place,
+                    &now,
+                    &[old.hash],
+                )?) == old.hash);
         if intact {
             if now.stability == Stability::Settled {
                 self.entry.stability = Stability::Settled;

@@ -182,6 +182,15 @@ impl Remote for Undeleted {
         self.target.read(self.place(path), entry, offset)
     }
 
+    fn read_sparse(
+        &self,
+        path: &TreePath,
+        entry: &Entry,
+        offset: u64,
+    ) -> io::Result<Box<dyn crate::sparse::Sparse + '_>> {
+        self.target.read_sparse(self.place(path), entry, offset)
+    }
+
     fn xattrs(&self, path: &TreePath) -> io::Result<Xattrs> {
         match self.added.get(path) {
             Some((_, entry)) if entry.is_dir() => {

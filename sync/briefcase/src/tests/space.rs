@@ -1,6 +1,7 @@
 //! Full sticks and reclaimed space.
 
 use std::io::{ErrorKind, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::FileExt as _;
 
 use rand::RngExt as _;
 
@@ -91,4 +92,31 @@ fn a_sparse_file_that_is_larger_than_the_stick_fits() {
     .unwrap();
     assert!(report.is_complete(), "{report:?}");
     assert!(stick.files()["image"] == std::fs::read(scratch.path().join("image")).unwrap());
+}
+
+#[test]
+fn a_thin_image_of_a_tebibyte_passes_through_a_briefcase() {
+    const OFFSETS: [u64; 3] = [0, (1 << 39) + 5000, (1 << 39) + (1 << 20) - 2];
+    let (sites, stick) = (
+        [(); 2].map(|()| tempfile::tempdir().unwrap()),
+        Stick::new(8),
+    );
+    let image = std::fs::File::create(sites[0].path().join("image")).unwrap();
+    image.set_len(1 << 40).unwrap();
+    for offset in OFFSETS {
+        image.write_all_at(b"data", offset).unwrap();
+    }
+    for site in &sites {
+        let peer = crate::Peer::directory(site.path(), false).unwrap();
+        let options = polyfs_mirror::Options::new("b");
+        let report = crate::sync(stick.open().unwrap(), &peer, options, &()).unwrap();
+        assert!(report.is_complete(), "{report:?}");
+    }
+    let copy = std::fs::File::open(sites[1].path().join("image")).unwrap();
+    assert_eq!(copy.metadata().unwrap().len(), 1 << 40);
+    for offset in OFFSETS {
+        let mut found = [1; 5];
+        copy.read_exact_at(&mut found, offset).unwrap();
+        assert_eq!(&found, b"data\0");
+    }
 }

@@ -3,6 +3,7 @@
 mod directories;
 mod doubts;
 mod formats;
+mod holes;
 mod owners;
 mod permissions;
 mod progress;

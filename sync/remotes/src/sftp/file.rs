@@ -85,13 +85,16 @@ impl OpenFile {
         &self,
         mut offset: u64,
         size: u64,
-        content: &mut dyn Read,
+        content: &mut dyn sparse::Sparse,
     ) -> io::Result<()> {
         let (connection, mut pending) = (&self.connection, VecDeque::new());
         // An interrupted write may have left bytes where a hole belongs.
         let makes_holes =
             is_posix(connection) && (offset == 0 || unless_refused(self.resize(offset))?.is_some());
         let mut send = || loop {
+            if makes_holes {
+                offset += content.skip_hole(size.saturating_sub(offset + 1))?;
+            }
             let data = read_up_to(content, REQUEST_BYTES.into())?;
             if data.is_empty() {
                 return Ok(());

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use polyfs_mirror::{
     Attributes, Capabilities, Entry, Kind, Remote, Rename, Space, Stability, TreePath, Upload,
     Version,
+    sparse::{Dense, Sparse},
 };
 use russh_sftp::protocol::{FileAttributes, OpenFlags};
 use tokio::runtime::Runtime;
@@ -353,6 +354,20 @@ impl Remote for Sftp {
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
+        self.write_sparse(path, upload, upload.size, &mut Dense(content))
+    }
+
+    fn stores_holes(&self) -> io::Result<bool> {
+        Ok(filesystem::is_posix(&*self.connection()?))
+    }
+
+    fn write_sparse(
+        &self,
+        path: &TreePath,
+        upload: &Upload,
+        _: u64,
+        content: &mut dyn Sparse,
+    ) -> io::Result<Entry> {
         if upload.kind == Kind::Symlink {
             return self.write_link(path, text(&read_up_to(content, 1 << 16)?)?);
         }
