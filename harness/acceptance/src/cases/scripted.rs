@@ -186,6 +186,12 @@ table! {
             "an absent mount keeps its volume in use, and nothing passes to the next volume of a name";
         COPY_KILLS = "copy-kills", 900, "volume_copies.py kills",
             "a live copy is killed at every step under a writer, and the trees end equal";
+        COPY_MARGIN = "copy-margin", 400, "proportions.py margin",
+            "a copy, an import and a restore that do not fit leave the margin for applications";
+        SPARSE_IMAGE = "sparse-image", 400, "proportions.py sparse",
+            "backups, copies, mirrors and briefcases do no work for the holes of an image of 1 TiB";
+        DEEP_PATH = "deep-path", 400, "proportions.py deep",
+            "a path above 64 KiB is backed up, restored, copied, exported and imported";
         COPY_OUTAGE = "copy-outage", 1800, "volume_copies.py outage 10000 2000",
             "a live copy of 2 GB in 10,000 files needs the volume unmounted for at most 10 s";
     }

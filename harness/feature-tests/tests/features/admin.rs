@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use polyfs_access::tolerance::{Depth, assess};
+use polyfs_access::volume::allowance::{Allowance, Shortage};
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
 use polyfs_access::volume::{self, declarations, erasure, occupants, staging, succession};
 use polyfs_access::{Access, fsck, rollback, security, snapshot, status};
@@ -237,6 +238,14 @@ impl Admin {
             staging::create(&access, &name, &VolumeOptions::default(), &[]).await
         };
         self.retry("volume import", name.to_owned(), stage).await
+    }
+
+    /// Refills the allowance of a command that fills a volume, until there is no spare space.
+    pub(super) async fn watch(&self, allowance: Allowance, id: VolumeId) -> Shortage {
+        let process = self.process.borrow().clone();
+        let watch =
+            move |access: Access<SimRuntime>| async move { allowance.watch(&access, id).await };
+        process.run(watch).await
     }
 
     /// The last step of an import.

@@ -202,6 +202,10 @@ pub(super) const MARKS: &Table = &[
             "unequal disks filled",
         ],
     ),
+    (
+        "margins",
+        &["copy refused for space", "copy stopped at the margin"],
+    ),
     ("session ends", &["session fenced lazily"]),
     (
         "absences",

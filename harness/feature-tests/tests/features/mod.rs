@@ -30,6 +30,7 @@ mod keeper;
 mod locks;
 mod lost_pool;
 mod maintenance;
+mod margins;
 mod model;
 mod mount;
 mod notifications;

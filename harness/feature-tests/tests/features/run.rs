@@ -164,6 +164,7 @@ async fn phases(workload: &mut Workload) {
         if cluster.has(Feature::UnequalDisks) {
             unequal_disks::fill(workload).await;
         }
+        super::margins::fill(workload).await;
         restart_and_verify(workload).await;
         super::session_ends::probe(&cluster).await;
         super::attribution::check(&cluster).await;
