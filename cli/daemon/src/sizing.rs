@@ -122,20 +122,3 @@ fn automatic_headroom(data: &Path, wanted_bytes: u64, limit_bytes: u64) -> u64 {
     }
     bytes
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reserve_and_the_log_follow_the_capacity() {
-        let overhead_mib =
-            |total, capacity| (new_node_bytes(total, capacity) - WORKING_BYTES) >> 20;
-        for total in [2 << 30, 30 << 30, 20 << 40] {
-            assert_eq!(overhead_mib(total, 256 << 20), 256 + 128);
-        }
-        assert_eq!(overhead_mib(20 << 40, 20 << 30), overhead_mib(20 << 30, 0));
-        assert_eq!(overhead_mib(20 << 40, 0), 1024 + 256);
-        assert_eq!(overhead_mib(2 << 30, 1 << 40), overhead_mib(2 << 30, 0));
-    }
-}

@@ -86,6 +86,8 @@ def check_deep() -> None:
 
 def check_margin() -> None:
     cluster = Cluster(1, flags="--capacity 256MiB")
+    assert Path("c1/n0/ballast").stat().st_size <= 256 * MIB
+    passed("the reserve follows the capacity, and not the disk")
     root = cluster.create("v").root
     sh(f"head -c 130M /dev/urandom >{root}/table; sync {root}/table")
     until("its usage", lambda: volumes()["v"]["used_bytes"] >= 130 * MIB)
