@@ -33,7 +33,7 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
-use polyfs_schema::volume::{
+use polyfs_schema::volume::{ReleaseScope, 
     CloneRecord, MountTimeout, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
 };
 use serde::Serialize;
@@ -275,7 +275,8 @@ async fn execute(
             policy,
         } => {
             if modes.exclusive() == Some(true) {
-                release::on_agent_host(access, &target.name).await?;
+                // Its one writer fences the absent ones anyway, and a dead host must not delay a failover.
+                release::on_agent_host(access, &target.name, ReleaseScope::AllHosts).await?;
             }
             let found = volume::find(access, &target.name).await?;
             let found = set_policy(access, found, policy, modes).await?;
@@ -293,7 +294,7 @@ async fn execute(
         }
         VolumeCommand::Remove { target, now } => {
             services::check(access, &target.name).await?;
-            release::on_agent_host(access, &target.name).await?;
+            release::on_agent_host(access, &target.name, ReleaseScope::ReachableHosts).await?;
             let removed = volume::remove(access, &target.name, *now).await?;
             copy::release_snapshots(access, &removed).await;
             removed

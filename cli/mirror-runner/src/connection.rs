@@ -46,7 +46,8 @@ fn admission(executor: Handle, access: ClusterAccess, volume: VolumeId) -> Admis
             let text = format!(
                 "no space left beside the margin that each node keeps for applications; the fullest node is {node}"
             );
-            std::io::Error::new(std::io::ErrorKind::StorageFull, text)
+            // Not `StorageFull`, at which the mirror would empty its trash.
+            std::io::Error::other(text)
         })
     })
 }

@@ -245,7 +245,7 @@ impl Transfer<'_> {
                 "it has {} GiB of holes, which this target would store as zeros; mirror it to a directory or over OpenSSH, or back it up",
                 holes >> 30
             );
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+            return Err(io::Error::other(message));
         }
         Ok(self.source.size)
     }

@@ -245,7 +245,6 @@ impl Scheduler<'_> {
             volumes.retain(|it| chosen.contains(&it.id));
         }
         self.back_up_due(&volumes, period).await?;
-        // Without names, the rules would apply to every volume in the repository.
         let is_due = !volumes.is_empty() && self.maintain_at.is_some_and(|at| at <= Instant::now());
         if is_due {
             self.maintain(&volumes, period).await?;
@@ -378,13 +377,19 @@ impl Scheduler<'_> {
     /// Prunes and verifies. A failure of one does not stop the other.
     async fn maintain(&mut self, volumes: &[VolumeInfo], period: i64) -> anyhow::Result<()> {
         let mut problems = Vec::new();
-        let pruned = self
-            .prune(volumes.iter().map(|it| it.record.name.clone()).collect())
-            .await;
-        if let Err(error) = &pruned {
-            problems.push(format!("prune failed: {}", self.runner.cause(error)));
+        // The series under a volume's new name may have rules of its own.
+        let given = volumes.iter().filter(|it| {
+            !self.renamed.contains(&it.id) || self.options.volume.contains(&it.record.name)
+        });
+        let names = Vec::from_iter(given.map(|it| it.record.name.clone()));
+        // Without names, the rules would apply to every volume in the repository.
+        if !names.is_empty() {
+            let pruned = self.prune(names).await;
+            if let Err(error) = &pruned {
+                problems.push(format!("prune failed: {}", self.runner.cause(error)));
+            }
+            self.print(Task::Prune, pruned)?;
         }
-        self.print(Task::Prune, pruned)?;
         if let Some(cycle) = self.verify_every
             && self
                 .verified

@@ -33,8 +33,8 @@ pub(super) async fn run(access: &ClusterAccess, name: &str) -> anyhow::Result<(V
     Ok((json, text))
 }
 
-/// Releases the mounts that have crashed on running hosts, if this host has an agent. Agents restart mounts without an operator.
-pub(super) async fn on_agent_host(access: &ClusterAccess, name: &str) -> Result<(), VolumeError> {
+/// Releases absent mounts if this host has an agent, because agents replace mounts without an operator.
+pub(super) async fn on_agent_host(access: &ClusterAccess, name: &str, scope: ReleaseScope) -> Result<(), VolumeError> {
     if LocalHost::detect().is_none() {
         return Ok(());
     }
@@ -43,7 +43,7 @@ pub(super) async fn on_agent_host(access: &ClusterAccess, name: &str) -> Result<
         Ok(_) | Err(VolumeError::NotFound(_)) => return Ok(()),
         Err(error) => return Err(error),
     };
-    match occupants::release_expired(access, id, ReleaseScope::ReachableHosts).await {
+    match occupants::release_expired(access, id, scope).await {
         Ok(_) | Err(VolumeError::ReleaseUnsupported) => Ok(()),
         Err(error) => Err(error),
     }

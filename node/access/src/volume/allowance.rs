@@ -128,6 +128,8 @@ impl Allowance {
     pub fn take(&self, bytes: u64) -> Grant {
         let mut state = self.0.lock();
         if let Some(shortage) = state.shortage {
+            // Otherwise the next poll would end the stall, and each file would wait for moves again.
+            state.wanted = state.wanted.max(bytes);
             Grant::Refused(shortage)
         } else if state.expected.is_none() && state.taken.saturating_add(bytes) <= state.limit {
             state.taken += bytes;

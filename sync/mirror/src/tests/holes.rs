@@ -101,10 +101,10 @@ fn a_target_without_holes_gets_the_other_files() {
     let target = Arc::new(Memory::new());
     let report = round(top.path(), target.clone(), false);
     assert_eq!(names(&target), ["note"]);
-    let [skipped] = &report.skipped[..] else {
+    let [failed] = &report.failed[..] else {
         panic!("{report:?}");
     };
-    assert!(skipped.reason.contains("1023 GiB of holes"), "{skipped:?}");
+    assert!(failed.reason.contains("1023 GiB of holes"), "{failed:?}");
 }
 
 #[test]
