@@ -33,8 +33,9 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
-use polyfs_schema::volume::{ReleaseScope, 
-    CloneRecord, MountTimeout, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
+use polyfs_schema::volume::{
+    CloneRecord, MountTimeout, Phase, Quota, ReleaseScope, Setting, VolumeError, VolumeInfo,
+    VolumeSettings,
 };
 use serde::Serialize;
 use serde_json::{Value, json};

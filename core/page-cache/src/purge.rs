@@ -36,6 +36,13 @@ struct Pass {
     blocked_at: Instant,
 }
 
+impl Pass {
+    /// [`SLOT_TIME`], which grows too, so that a slow drain ends without having served a read.
+    fn slot_time(&self) -> Duration {
+        SLOT_TIME.max(self.blocked_at.since(self.started))
+    }
+}
+
 /// What a purge does next.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -133,7 +140,7 @@ impl Purge {
     pub(crate) fn holds(&self, now: Instant, locked: &Range<u64>, is_filling: bool) -> bool {
         let is_needed = self.pass.as_ref().is_some_and(|pass| {
             (now >= pass.blocked_at && pass.ranges.overlaps(locked))
-                || (now >= pass.started.max(self.last_fill) + SLOT_TIME && !is_filling)
+                || (now >= pass.started.max(self.last_fill) + pass.slot_time() && !is_filling)
         });
         self.is_active() && !is_needed
     }
@@ -186,7 +193,7 @@ impl Purge {
             _ if self.requests == 0 => return None,
             Some(pass) => [
                 pass.blocked_at,
-                pass.started.max(self.last_fill) + SLOT_TIME,
+                pass.started.max(self.last_fill) + pass.slot_time(),
             ],
             None => [self.last_fill + COPY_TIME, self.last_write_back + WAKE_TIME],
         };

@@ -60,6 +60,8 @@ struct InFlight {
     end: u64,
     /// The kernel accepts attributes meanwhile.
     is_unguarded: bool,
+    /// They end a truncation that leaves the size as it is, so no measurement shows that it has released the write-back.
+    hides_truncation: bool,
 }
 
 /// The reply to a CREATE, or to an OPEN with O_TRUNC, which sets the size.
@@ -179,10 +181,21 @@ impl KernelSize {
             set: Some(size),
             end: size,
             is_unguarded: true,
+            hides_truncation: false,
         };
     }
 
-    /// The same for an [`Opening`].
+    /// The reply that was just [recorded](Self::set) is that of a truncation.
+    pub(crate) fn note_truncation(&mut self) {
+        self.in_flight.hides_truncation = !self.watch.is_waiting();
+    }
+
+    /// Whether only the inode's lock can show that a truncation has returned.
+    pub(crate) const fn hides_truncation(&self) -> bool {
+        self.in_flight.hides_truncation
+    }
+
+    /// The same as [`Self::set`] for an [`Opening`].
     pub(crate) fn open(&mut self, now: Instant, caller: Caller, size: u64) {
         self.replace(now, size);
         self.openings.push(Opening {
@@ -211,6 +224,7 @@ impl KernelSize {
             set: earlier.set,
             end: earlier.end.max(end),
             is_unguarded: earlier.is_unguarded || hold != Hold::Guarded,
+            hides_truncation: false,
         };
         self.watch.on_growth(end);
         self.settled.low = self.settled.low.max(end);

@@ -62,10 +62,6 @@ pub(crate) fn get(
         return reply.error(error);
     }
     let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
-    // The kernel asks only for the length (`cap_inode_need_killpriv`).
-    if name == b"security.capability" && size == 0 {
-        cx.pages.handle(ino, Event::PrivilegesChecked);
-    }
     read(cx, request, Call::GetXattr { ino, name }, size, reply);
 }
 
@@ -117,11 +113,22 @@ pub(crate) fn read(cx: &Arc<Context>, request: &Request, call: Call, size: u32, 
         }
         _ => None,
     };
+    // The kernel asks only for the length (`cap_inode_need_killpriv`).
+    let checked = match &call {
+        Call::GetXattr { ino, name } if name == b"security.capability" && size == 0 => {
+            Some((Arc::clone(&cx.pages), *ino))
+        }
+        _ => None,
+    };
     let caller = Caller::from(request);
     let shows = move |name: &Vec<u8>| {
         !name.starts_with(b"trusted.") || caller.uid().is_none_or(|uid| uid == 0)
     };
     cx.call(request, call, move |outcome| {
+        // The truncation follows the reply, however long that has taken.
+        if let Some((pages, ino)) = checked {
+            pages.handle(ino, Event::PrivilegesChecked);
+        }
         let bytes = match outcome {
             Ok(Reply::Data(bytes)) => {
                 if let Some((cx, number)) = acl {

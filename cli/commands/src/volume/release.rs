@@ -34,7 +34,11 @@ pub(super) async fn run(access: &ClusterAccess, name: &str) -> anyhow::Result<(V
 }
 
 /// Releases absent mounts if this host has an agent, because agents replace mounts without an operator.
-pub(super) async fn on_agent_host(access: &ClusterAccess, name: &str, scope: ReleaseScope) -> Result<(), VolumeError> {
+pub(super) async fn on_agent_host(
+    access: &ClusterAccess,
+    name: &str,
+    scope: ReleaseScope,
+) -> Result<(), VolumeError> {
     if LocalHost::detect().is_none() {
         return Ok(());
     }

@@ -191,7 +191,9 @@ impl<T> Inode<T> {
         };
         // Otherwise its repetition, or its next request, would start at an outdated end too and look like an append.
         let low = self.size.settled().low;
-        let is_outdated = low < self.foreign_size && (entry.is_at_end || low <= range.end);
+        // An asynchronous direct write that does not extend the file has released the inode's lock, which a raise needs.
+        let reaches_end = low < range.end || (low == range.end && !*is_direct);
+        let is_outdated = low < self.foreign_size && (entry.is_at_end || reaches_end);
         needs.size = self.lagging().filter(|_| is_outdated);
         needs.is_write = true;
         // The kernel's size lags for as long as its appends land elsewhere.

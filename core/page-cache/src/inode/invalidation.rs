@@ -166,11 +166,13 @@ impl<T> Inode<T> {
         }
         // A truncation releases the write-back that it holds when it sets the size.
         let awaits_size = self.may_have_copies(cx) && self.size.watch.is_waiting();
+        let awaits_lock =
+            self.may_have_copies(cx) && self.size.hides_truncation() && !self.lock.has_failed();
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
             is_writing_back: self.accesses.is_writing_back(&ALL),
-            is_truncating: self.accesses.is_truncating() || awaits_size,
+            is_truncating: self.accesses.is_truncating() || awaits_size || awaits_lock,
             may_have_copies: self.may_have_copies(cx),
             is_empty: ranges.is_empty(),
         };
@@ -184,6 +186,7 @@ impl<T> Inode<T> {
         };
         let mut job = match step {
             Step::Wait if awaits_size => return self.measure(cx),
+            Step::Wait if awaits_lock => return self.lock.request(),
             Step::Wait => return,
             Step::Finish(requests) => {
                 let is_empty = progress.is_empty && !progress.is_filling;

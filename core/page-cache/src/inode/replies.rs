@@ -127,6 +127,9 @@ impl<T> Inode<T> {
             }
             let waiter = self.waiters.remove(index);
             let permit = self.proceed(cx.now, waiter.caller, waiter.then);
+            if waiter.needs.truncates && self.size.is_being_set() {
+                self.size.note_truncation();
+            }
             if waiter.needs.lock == Lock::Held {
                 self.appends.forget_ends();
             }

@@ -373,7 +373,13 @@ fn a_write_that_meets_an_outdated_end_raises_it() {
             let mut file = Script::open(100, mode);
             (file.size, file.generation) = (9000, 2);
             file.begin(1, write(range.clone(), mode.writes_directly));
-            assert!(permit(file.finish(1, outcome, "write"), "write").is_none());
+            let finished = permit(file.finish(1, outcome, "write"), "write");
+            if mode.writes_directly && range.end == 100 {
+                // It may hold no lock, so an append may have read the old size.
+                assert!(finished.is_some() && file.cache.may_append_at(INO, next));
+                continue;
+            }
+            assert!(finished.is_none());
             assert!(permit(file.send(Event::Raised), "write").is_some());
             assert!(!file.cache.may_append_at(INO, next));
         }
@@ -423,6 +429,23 @@ fn a_short_read_waits_until_the_truncation_is_seen() {
     assert!(measures(file.finish(2, Outcome::Done(10), "fill")));
     assert!(measures(file.send(Event::Measured(Some(100)))));
     assert!(permit(file.send(Event::Measured(Some(10))), "fill").is_some());
+}
+
+/// It holds the write-back of a mapping until its thread wakes up.
+#[test]
+fn a_drain_waits_for_a_truncation_that_keeps_the_size() {
+    let mut file = Script::open(100, MODE);
+    file.cache.config_mut().awaits_write_back = false;
+    file.fill(0);
+    file.begin(1, Access::Truncate(100));
+    assert!(permit(file.finish(1, Outcome::Done(0), "truncate"), "truncate").is_some());
+    file.now = file.now + Duration::from_secs(1);
+    let pass = job(&file.send(Event::Purge));
+    let actions = file.send(Event::Dropped(pass));
+    let drains = |it: &Action<_>| matches!(it, Action::DropPages { .. });
+    assert!(!actions.iter().any(drains), "{actions:?}");
+    let lock = Event::Report(caller(2), Report::InodeLocked, "lock");
+    assert!(file.send(lock).iter().any(drains));
 }
 
 /// Held reads can fill the background slots, which the write-back of a pass needs too.
