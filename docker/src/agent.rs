@@ -174,7 +174,7 @@ impl<'a> Agent<'a> {
         Ok(Self {
             config,
             gate: RestartGate::default(),
-            release: install::runtime(Path::new("/"), &dir)?,
+            release: install::runtime(Path::new("/"), &dir).await?,
             discovery: Discovery::new(docker.clone(), dir.clone())?,
             has_stale_secret: watch::Sender::new(has_stale_secret),
             secret_chosen_at: Instant::now(),

@@ -109,7 +109,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         api,
         dir,
         gate: RestartGate::default(),
-        release: install::runtime(Path::new("/"), dir)?,
+        release: install::runtime(Path::new("/"), dir).await?,
         discovery,
         role: None,
         stale_since: None,

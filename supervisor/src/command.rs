@@ -1,5 +1,6 @@
 //! Runs the installed `polyfs` binary with the host's secret and waypoints.
 
+use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
@@ -11,7 +12,12 @@ use crate::settings::Settings;
 
 /// A command that is killed when its handle is dropped.
 pub fn polyfs(dir: &HostDir, settings: &Settings) -> Command {
-    let mut command = Command::new(dir.path(Entry::Binary));
+    with_binary(&dir.path(Entry::Binary), dir, settings)
+}
+
+/// As [`polyfs`], with a binary that is not installed.
+pub(crate) fn with_binary(binary: &Path, dir: &HostDir, settings: &Settings) -> Command {
+    let mut command = Command::new(binary);
     command.env("POLYFS_SECRET_FILE", dir.path(Entry::Secret));
     command.env("POLYFS_WAYPOINT", settings.waypoints.join(","));
     // The report of a loss belongs to the containers that share the mount.

@@ -123,13 +123,14 @@ impl Status {
         BTreeSet::from_iter(hosts).len()
     }
 
-    /// Whether a master responds that is new enough for `polyfs node ok-to-stop`.
-    pub(crate) fn knows_tolerance(&self) -> bool {
-        self.is_available()
-            && self
-                .feature_level
-                .as_ref()
-                .is_none_or(|it| it.current >= Level::SNAPSHOTS)
+    /// The cluster's feature level, if a master responds.
+    pub(crate) fn level(&self) -> Option<Level> {
+        Some(self.feature_level.as_ref()?.current)
+    }
+
+    /// Whether any node has responded.
+    pub(crate) const fn has_nodes(&self) -> bool {
+        !self.nodes.is_empty()
     }
 
     /// Whether the master has no heartbeat from `host`.

@@ -14,6 +14,7 @@ pub mod health;
 pub mod host_dir;
 pub mod host_disks;
 pub mod install;
+mod legacy;
 pub mod local_host;
 pub mod mount_point;
 pub mod mount_service;

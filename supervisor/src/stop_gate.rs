@@ -30,7 +30,7 @@ pub async fn check_host(dir: &HostDir, status: &Status, host: IpAddr) -> Result<
 
 /// A restart may pause the volumes with one replica. A drain may not, because the host might never return.
 async fn check_stop(dir: &HostDir, status: &Status, host: IpAddr, is_restart: bool) -> Result<()> {
-    if status.host_count() == 1 || !status.knows_tolerance() {
+    if status.host_count() == 1 || !status.is_available() {
         return status.allows_restart(host);
     }
     let nodes = Vec::from_iter(status.ids_on(host).map(|id| id.to_string())).join(",");
@@ -52,7 +52,7 @@ async fn check_stop(dir: &HostDir, status: &Status, host: IpAddr, is_restart: bo
         );
         return Ok(());
     }
-    // Every host runs a waypoint, which the command cannot know below feature level 8.
+    // Every host runs a waypoint, even if its agent has not reported yet.
     ensure!(
         answer.ok_to_stop || answer.code.as_deref() == Some("last_waypoint"),
         "the host {host} must not stop now: {}",

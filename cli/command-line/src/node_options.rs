@@ -87,7 +87,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "SIZE|PERCENT", allow_hyphen_values = true, value_parser = values::headroom)]
     pub headroom: Option<values::Headroom>,
     /// Keep the cluster at or below this feature level, so that a downgrade stays possible.
-    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "LEVEL", value_parser = values::max_feature_level)]
     pub max_feature_level: Option<u16>,
     /// Bootstrap a new cluster only when N new nodes have registered.
     #[arg(long, value_name = "N", conflicts_with = "join_only", value_parser = clap::value_parser!(u32).range(1..=65_536))]

@@ -154,7 +154,7 @@ mod tests {
             ("--capacity", "0"),
             ("--capacity", "9999999EB"),
             ("--expect", "0"),
-            ("--max-feature-level", "0"),
+            ("--max-feature-level", "9"),
         ] {
             let mut words = node.to_vec();
             words.extend([flag, value]);

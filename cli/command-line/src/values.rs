@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
 use tracing_subscriber::filter::Directive;
 
 use super::units;
@@ -206,6 +207,15 @@ pub fn capacity(text: &str) -> Result<u64, String> {
         return Err("at most 1EiB; omit the flag to use the whole disk".into());
     }
     Ok(bytes)
+}
+
+/// The highest feature level that a node accepts.
+pub fn max_feature_level(text: &str) -> Result<u16, String> {
+    match text.parse() {
+        Ok(level) if Level(level) >= Level::BASE => Ok(level),
+        Ok(_) => Err("this release serves only at level 10 or higher; use 10, or run release 0.4.0 to stay at a lower level".into()),
+        Err(_) => Err("expected a number, such as 10".into()),
+    }
 }
 
 /// A value of `--headroom`.

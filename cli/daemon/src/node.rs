@@ -20,11 +20,12 @@ use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
 pub use polyfs_server::join::{JoinConfig, JoinError};
 use polyfs_server::join::{Joined, StopSignal, join};
+use polyfs_server::legacy::OldCluster;
 use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
 use crate::handle::{self, NodeHandle};
-use crate::{credentials, encryption, sizing};
+use crate::{credentials, encryption, offline, sizing};
 
 type TokioListener = <<TokioRuntime as polyfs_net::Runtime>::Net as Net>::Listener;
 
@@ -140,6 +141,10 @@ impl Opened {
             )
         })?;
         let lock = lock_data_dir(data)?;
+        // Before any change, so that the old release can start again. Before listening, so that no peer waits for this node.
+        if let Some(old) = offline::read_only(data).ok().and_then(|it| OldCluster::of(&it)) {
+            old.check_stopped(runtime).await?;
+        }
         let listener = runtime.net().listen(listen).await.map_err(|error| {
             anyhow!("{error}; check that the address belongs to this machine and the port is free")
         })?;

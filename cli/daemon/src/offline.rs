@@ -52,7 +52,7 @@ impl NodeImage {
     }
 }
 
-fn read_only(path: &Path) -> Result<ReadOnlyDir, DiskError> {
+pub(crate) fn read_only(path: &Path) -> Result<ReadOnlyDir, DiskError> {
     Ok(ReadOnlyDir::new(path).with_cipher(unlock(path)?))
 }
 

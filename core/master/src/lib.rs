@@ -18,6 +18,7 @@ pub mod events;
 mod goals;
 pub mod heartbeat_deltas;
 pub mod join;
+pub mod legacy;
 pub mod mirrors;
 pub mod mount_reports;
 pub mod peers;

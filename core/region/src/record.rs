@@ -36,7 +36,7 @@ pub fn raise_level(state: &mut dyn Kv, to: Level) -> Result<(), KvError> {
     if to < Level::VOLUMES || to <= level(state)? {
         return Ok(());
     }
-    Levels::BUILD
+    Levels::BUILD.with_older()
         .check(to)
         .map_err(|error| KvError::Failed(format!("{error}")))?;
     let record = RegionRecord {

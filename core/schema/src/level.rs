@@ -145,6 +145,9 @@ impl Level {
     /// Change records name their session, and mounts can follow them to raise events.
     pub const NOTIFICATIONS: Self = Self(10);
 
+    /// The level of release 0.4.0, and the lowest at which a cluster serves.
+    pub const BASE: Self = Self(10);
+
     /// The task of a service claims its slot, which fences the task that it replaces.
     pub const TASK_CLAIMS: Self = Self(11);
     /// Agents report the checks that keep failing.
@@ -183,11 +186,20 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// The levels that this build supports.
+    /// The levels at which this build serves, and works with other nodes and mounts.
     pub const BUILD: Self = Self {
-        oldest: Level::FIRST,
+        oldest: Level::BASE,
         newest: Level::TASK_CLAIMS,
     };
+
+    /// The same range with all older levels. Stored data and waypoints of these levels remain usable.
+    #[must_use]
+    pub const fn with_older(self) -> Self {
+        Self {
+            oldest: Level::FIRST,
+            newest: self.newest,
+        }
+    }
 
     /// Caps the range at `newest`, keeping at least the oldest level.
     #[must_use]
@@ -220,9 +232,9 @@ impl Levels {
 }
 
 impl Default for Levels {
-    /// Only the first level, which never causes a raise.
+    /// Only the base level, which never causes a raise.
     fn default() -> Self {
-        Self::BUILD.up_to(Level::FIRST)
+        Self::BUILD.up_to(Level::BASE)
     }
 }
 
@@ -240,9 +252,9 @@ pub enum UnknownLevel {
         "the cluster is at feature level {0}, which cannot be lowered, and this polyfs supports levels {1}: upgrade it, or raise its --max-feature-level"
     )]
     Newer(Level, Levels),
-    /// The cluster is behind.
+    /// A running node is behind. It holds at most this level.
     #[error(
-        "the cluster is at feature level {0}, and this polyfs supports levels {1}: upgrade all nodes to an intermediate release first"
+        "a running node is at feature level {0}, and this polyfs supports levels {1}: either upgrade node by node to release 0.4.0 first, and wait for level 10; or unmount everything, stop all nodes, and start them all with this release"
     )]
     Older(Level, Levels),
 }

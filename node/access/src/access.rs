@@ -121,6 +121,9 @@ impl<R: Runtime> Access<R> {
             return Err(FindError::Level(unknown));
         }
         if !is_connected {
+            if let Some(old) = access.links().gate().old_node() {
+                return Err(FindError::Level(old));
+            }
             return Err(FindError::NoMember {
                 cluster: found.cluster,
                 addresses: found.addresses,

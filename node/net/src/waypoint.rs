@@ -93,7 +93,7 @@ impl<R: Runtime> Client<R> {
     ) -> Result<Response, AskError> {
         let message = Message::Ask {
             version: WIRE_VERSION,
-            levels: Levels::BUILD,
+            levels: Levels::BUILD.with_older(),
             request,
         };
         // Waypoints use extensions only for TLS.

@@ -516,7 +516,8 @@ impl<R: Runtime> Driver<R> {
         if (!leads || term != self.term) && self.leading.is_some() {
             self.lose_leadership();
         }
-        if settled && self.leading.is_none() {
+        // Until the migration, a region only replays its log.
+        if settled && self.leading.is_none() && !self.links.gate().awaits_migration() {
             let (now, seed) = (self.runtime.now(), self.runtime.random());
             let group = self.replica.group();
             let leadership = Leadership { group, term };

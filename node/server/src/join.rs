@@ -7,7 +7,7 @@
 //!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ bootstrap_once ─▶ Joined::stay(node)
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -123,6 +123,8 @@ struct Driver<R: Runtime> {
     waypoints: Vec<Arc<Client<R>>>,
     inbox: mpsc::UnboundedSender<Input>,
     inputs: mpsc::UnboundedReceiver<Input>,
+    /// Set if the cluster to join runs below level 10.
+    old_cluster: Arc<OnceLock<UnknownLevel>>,
 }
 
 /// Joins or bootstraps a cluster, and logs what it waits for. Returns at once if the store is already a member.
@@ -171,6 +173,7 @@ pub async fn join<R: Runtime>(
         process,
         inbox,
         inputs,
+        old_cluster: Arc::default(),
     };
     let (cluster, node, peers) = driver.until_served().await?;
     store.identity = driver.identity;
@@ -190,8 +193,7 @@ impl<R: Runtime> Joined<R> {
         let (tell, told) = oneshot::channel();
         let membership = MembershipCheck {
             node: node.clone(),
-            joiner: self.driver.joiner(),
-            is_copy_only: self.driver.is_copy_only,
+            request: request(self.driver.joiner(), self.driver.is_copy_only),
         };
         let runtime = self.driver.runtime.clone();
         runtime.spawn(membership.watch(tell));
@@ -272,6 +274,9 @@ impl<R: Runtime> Driver<R> {
 
     async fn until_served(&mut self) -> Result<(ClusterId, NodeId, Vec<String>), JoinError> {
         loop {
+            if let Some(old) = self.old_cluster.get() {
+                return Err(JoinError::Level(*old));
+            }
             match self.next().await {
                 Output::Ask {
                     waypoint,
@@ -310,9 +315,10 @@ impl<R: Runtime> Driver<R> {
 
     fn join_via(&self, address: String, cluster: ClusterId) {
         let (runtime, inbox, joiner) = (self.runtime.clone(), self.inbox.clone(), self.joiner());
-        let (levels, is_copy_only) = (self.levels, self.is_copy_only);
+        let request = request(joiner, self.is_copy_only);
+        let (levels, old_cluster) = (self.levels, Arc::clone(&self.old_cluster));
         self.runtime.spawn(async move {
-            let answer = join_at(&runtime, &address, cluster, joiner, levels, is_copy_only).await;
+            let answer = join_at(&runtime, &address, cluster, request, levels, &old_cluster).await;
             let _ = inbox.unbounded_send(Input::Joined(answer));
         });
     }
@@ -410,18 +416,31 @@ fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
     }
 }
 
+/// The request by which a node joins, or reports a start.
+fn request(joiner: Joiner, is_copy_only: bool) -> MasterRequest {
+    match is_copy_only {
+        true => MasterRequest::JoinCopyOnly(joiner),
+        false => MasterRequest::Join(joiner),
+    }
+}
+
 async fn join_at<R: Runtime>(
     runtime: &R,
     address: &str,
     cluster: ClusterId,
-    joiner: Joiner,
+    request: MasterRequest,
     levels: Levels,
-    is_copy_only: bool,
+    old_cluster: &OnceLock<UnknownLevel>,
 ) -> JoinAnswer {
     let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]).knowing(levels);
     let access = match Access::outside(runtime.clone(), finder).await {
         Ok(access) => access,
-        Err(FindError::Level(unknown)) => return JoinAnswer::Refused(unknown.to_string()),
+        Err(FindError::Level(unknown)) => {
+            if matches!(unknown, UnknownLevel::Older(..)) {
+                old_cluster.get_or_init(|| unknown);
+            }
+            return JoinAnswer::Refused(unknown.to_string());
+        }
         Err(error) => {
             tracing::warn!(
                 name: LogEvent::JoinWaiting.name(),
@@ -433,18 +452,6 @@ async fn join_at<R: Runtime>(
     if access.cluster() != cluster {
         return JoinAnswer::Failed;
     }
-    let request = if is_copy_only {
-        access.await_level().await;
-        if access.links().gate().level() < Some(Level::COPY_ONLY_NODES) {
-            return JoinAnswer::Refused(format!(
-                "--copy-only needs feature level {}; upgrade all nodes and mounts first",
-                Level::COPY_ONLY_NODES
-            ));
-        }
-        MasterRequest::JoinCopyOnly(joiner)
-    } else {
-        MasterRequest::Join(joiner)
-    };
     match access.ask_master(request).await {
         Some(MasterReply::Joined(node)) => JoinAnswer::Accepted { cluster, node },
         Some(MasterReply::Removed) => JoinAnswer::Refused(JoinError::Removed.to_string()),

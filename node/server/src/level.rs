@@ -19,9 +19,11 @@ pub(crate) fn load<R: Runtime>(context: &Context<R>) -> Result<(), NodeError> {
     };
     let level = Stored::from_stored(&bytes).map_err(StoreError::from)?;
     let gate = context.links().gate();
-    gate.known().check(level)?;
-    gate.raise(level);
-    context.log().set_level(level);
+    gate.known().with_older().check(level)?;
+    match gate.raise(level) {
+        true => context.log().allow_large_records(),
+        false => gate.require_migration(),
+    }
     Ok(())
 }
 
@@ -31,7 +33,7 @@ pub(crate) async fn learn<R: Runtime>(context: &Context<R>, level: Level) {
     if gate.check(level).is_err() || !gate.raise(level) {
         return;
     }
-    context.log().set_level(level);
+    context.log().allow_large_records();
     let bytes = level.to_stored();
     if let Err(error) = context.write_record(LEVEL_RECORD, &bytes).await {
         tracing::warn!(%error, "cannot save the feature level");

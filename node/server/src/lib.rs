@@ -13,6 +13,7 @@ pub mod group;
 mod groups;
 pub mod heartbeat;
 pub mod join;
+pub mod legacy;
 mod level;
 mod local_node;
 pub mod master;

@@ -10,8 +10,7 @@
 use futures::channel::oneshot;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::identity;
-use polyfs_schema::level::Level;
-use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::join::{CHECK_INTERVAL, JoinError};
 use crate::node::Node;
@@ -19,14 +18,13 @@ use crate::node::Node;
 /// A node and its join request.
 pub(crate) struct MembershipCheck<R: Runtime> {
     pub(crate) node: Node<R>,
-    pub(crate) joiner: Joiner,
-    pub(crate) is_copy_only: bool,
+    pub(crate) request: MasterRequest,
 }
 
 impl<R: Runtime> MembershipCheck<R> {
     /// Runs until the node stops, and sends the reason if it must stop.
     pub(crate) async fn watch(self, tell: oneshot::Sender<JoinError>) {
-        let mut announced = None;
+        let mut is_announced = false;
         while !self.node.is_stopped() {
             if let Some(successor) = self.node.links().successor() {
                 let dir = self.node.parts.context.dir();
@@ -36,9 +34,9 @@ impl<R: Runtime> MembershipCheck<R> {
                 }
                 return drop(tell.send(identity::IdentityError::Fenced.into()));
             }
-            let refusal = match self.request().filter(|it| announced.as_ref() != Some(it)) {
-                Some(request) => self.announce(request, &mut announced).await,
-                None => None,
+            let refusal = match is_announced {
+                true => None,
+                false => self.announce(&mut is_announced).await,
             };
             let refusal = refusal
                 .or_else(|| self.node.links().gate().left_out().map(JoinError::Level))
@@ -64,34 +62,15 @@ impl<R: Runtime> MembershipCheck<R> {
         }
     }
 
-    /// The request that reports this start. A member cannot wait outside for the level of copy-only nodes, because its
-    /// absence holds the level back. It is an ordinary node until then.
-    fn request(&self) -> Option<MasterRequest> {
-        let (gate, joiner) = (self.node.links().gate(), self.joiner.clone());
-        Some(
-            match self.is_copy_only && gate.level()? >= Level::COPY_ONLY_NODES {
-                true => MasterRequest::JoinCopyOnly(joiner),
-                false => MasterRequest::Join(joiner),
-            },
-        )
-    }
-
     /// Reports this start to the master. Returns the reason if the master refuses it.
     async fn announce(
         &self,
-        request: MasterRequest,
-        announced: &mut Option<MasterRequest>,
+        is_announced: &mut bool,
     ) -> Option<JoinError> {
         self.connect_to_partners();
-        match self.node.ask_master(request.clone()).await {
+        match self.node.ask_master(self.request.clone()).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
-                if self.is_copy_only && matches!(request, MasterRequest::Join(_)) {
-                    tracing::warn!(
-                        "--copy-only takes effect at feature level {}; until then this node may vote",
-                        Level::COPY_ONLY_NODES
-                    );
-                }
-                *announced = Some(request);
+                *is_announced = true;
                 None
             }
             Some(MasterReply::ComeBackEmpty | MasterReply::Joined(_)) => {

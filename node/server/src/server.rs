@@ -298,7 +298,7 @@ impl<R: Runtime> Server<R> {
             Call::Stale(request) => self.read_stale(from, id, *request),
             Call::Shard(it) => self.node.parts.shards.serve_peer(from, id, it, payload),
             Call::Members => {
-                let level = self.node.links().gate().announcement(from);
+                let level = self.node.links().gate().announcement();
                 from.reply(id, Reply::Members(self.node.members()), level);
             }
             Call::Heartbeat(_)

@@ -209,7 +209,7 @@ impl<R: Runtime> Service<R> {
                 },
                 payload,
             )) => {
-                let checked = HelloRefusal::check(Levels::BUILD, version, levels);
+                let checked = HelloRefusal::check(Levels::BUILD.with_older(), version, levels);
                 (checked.map(|()| request), PeerInfo::decode(&payload)?)
             }
             Ok((Message::Hello(_), _)) => {

@@ -110,10 +110,14 @@ impl<R: Runtime> Links<R> {
             tracing::warn!(node = %by, "peer refused this node: its ID is in use by a later start of the same store; if the data directory was copied, stop one of the two");
             self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);
         }
-        if let Err(HelloRefusal::Level(
-            UnknownLevel::Newer(level, _) | UnknownLevel::Older(level, _),
-        )) = identity
+        if let Err(
+            HelloRefusal::Level(UnknownLevel::Older(level, _))
+            | HelloRefusal::Apart(Levels { newest: level, .. }, _),
+        ) = identity
         {
+            self.gate().note_node_at(level);
+        }
+        if let Err(HelloRefusal::Level(UnknownLevel::Newer(level, _))) = identity {
             self.gate()
                 .check(level)
                 .map_err(|unknown| refused(unknown.into()))?;
@@ -235,14 +239,16 @@ impl<R: Runtime> Links<R> {
 
     fn check_hello(&self, hello: &Hello) -> Result<Peer, HelloRefusal> {
         let me = self.me();
-        HelloRefusal::check(self.gate().known(), hello.version, hello.levels)?;
+        // An old peer first asks for the cluster's ID, and then learns from the gate why it is refused.
+        let known = self.gate().known().with_older();
+        HelloRefusal::check(known, hello.version, hello.levels)?;
         if hello.cluster != me.cluster {
             return Err(HelloRefusal::Cluster(me.cluster));
         }
         if hello.expects.is_some_and(|expected| expected != me.node) {
             return Err(HelloRefusal::OtherNode(me.node));
         }
-        self.gate().admit(hello.levels)?;
+        self.gate().admit(hello)?;
         match hello.from {
             Dialler::Mount => Ok(Peer::Mount),
             Dialler::Node(identity) if identity.node == me.node => Err(HelloRefusal::Myself),
@@ -329,7 +335,8 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
             cluster: ClusterId::default(),
             expects: None,
             from: Dialler::Mount,
-            levels: Levels::BUILD,
+            // An old node must name its cluster too.
+            levels: Levels::BUILD.with_older(),
             level: None,
         };
         match exchange(runtime.net(), &mut sender, &mut receiver, hello)

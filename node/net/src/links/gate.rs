@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use polyfs_schema::handshake::{Dialler, Hello, HelloRefusal};
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
 
 use crate::conn::Conn;
@@ -21,6 +22,10 @@ pub struct Gate {
 struct State {
     level: Option<Level>,
     left_out: Option<UnknownLevel>,
+    /// Whether this node's store was below level 10 at its start.
+    has_old_store: bool,
+    /// A running node below level 10.
+    old_node: Option<UnknownLevel>,
     /// Accepted connections from peers that support fewer levels than this process.
     older: Vec<(Levels, Weak<Conn>)>,
 }
@@ -37,7 +42,7 @@ impl Gate {
         self.known
     }
 
-    /// A lower bound of the cluster's level, as reported by a master. Features are enabled by this value.
+    /// A lower bound of the cluster's level, as reported by a master. It is never below [`Level::BASE`].
     #[must_use]
     pub fn level(&self) -> Option<Level> {
         self.state.lock().level
@@ -46,7 +51,33 @@ impl Gate {
     /// Why this process cannot take part in its cluster, if that is known.
     #[must_use]
     pub fn left_out(&self) -> Option<UnknownLevel> {
-        self.state.lock().left_out
+        let old_node = self.old_node().filter(|_| self.awaits_migration());
+        self.state.lock().left_out.or(old_node)
+    }
+
+    /// Records that this node's store is below level 10.
+    pub fn require_migration(&self) {
+        self.state.lock().has_old_store = true;
+    }
+
+    /// Whether this node's store is below level 10, and no master has reported the migration yet.
+    #[must_use]
+    pub fn awaits_migration(&self) -> bool {
+        let state = self.state.lock();
+        state.has_old_store && state.level.is_none()
+    }
+
+    /// The error for a running node below level 10, if one was met. In a migrated cluster, it is merely out of date.
+    #[must_use]
+    pub fn old_node(&self) -> Option<UnknownLevel> {
+        self.state.lock().old_node
+    }
+
+    /// Records that a running node is at most at `level`.
+    pub(super) fn note_node_at(&self, level: Level) {
+        if level < Level::BASE {
+            self.state.lock().old_node = Some(UnknownLevel::Older(level, self.known));
+        }
     }
 
     /// Checks that this process supports a level that a member has reported.
@@ -58,9 +89,22 @@ impl Gate {
         })
     }
 
-    /// Checks that a peer with these levels supports the cluster's level.
-    pub(super) fn admit(&self, theirs: Levels) -> Result<(), UnknownLevel> {
-        self.level().map_or(Ok(()), |level| theirs.check(level))
+    /// Checks that a peer supports the cluster's level.
+    pub(super) fn admit(&self, hello: &Hello) -> Result<(), HelloRefusal> {
+        if let Some(level) = self.level() {
+            return Ok(hello.levels.check(level)?);
+        }
+        let mut theirs = hello.levels.newest;
+        if matches!(hello.from, Dialler::Node(_)) && self.awaits_migration() {
+            // Release 0.4.0 may be held below level 10.
+            theirs = hello.level.unwrap_or(theirs);
+            self.note_node_at(theirs);
+        }
+        // The old cluster may still be running. Unlike a refusal that names a level, this one stops none of its processes.
+        match theirs < Level::BASE {
+            true => Err(HelloRefusal::Apart(self.known, hello.levels)),
+            false => Ok(()),
+        }
     }
 
     /// Arranges to close a connection when the level rises above what its peer supports.
@@ -76,7 +120,7 @@ impl Gate {
     pub fn raise(&self, level: Level) -> bool {
         {
             let mut state = self.state.lock();
-            if state.level >= Some(level) {
+            if level < Level::BASE || state.level >= Some(level) {
                 return false;
             }
             state.level = Some(level);
@@ -86,9 +130,8 @@ impl Gate {
     }
 
     /// The payload of a `Members` response, from which a mount without a node learns the level. Empty while it is unknown.
-    pub fn announcement(&self, to: &Conn) -> Bytes {
-        let level = self.level().filter(|_| to.peer_knows(Level::RESILIENCE));
-        level.map_or_else(Bytes::new, |level| {
+    pub fn announcement(&self) -> Bytes {
+        self.level().map_or_else(Bytes::new, |level| {
             Bytes::copy_from_slice(&level.0.to_le_bytes())
         })
     }

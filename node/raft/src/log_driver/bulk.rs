@@ -9,7 +9,6 @@ use bytes::Bytes;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::command::{CommandBody, LoggedCommand};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
 use polyfs_schema::request::DataOp;
 use polyfs_schema::stored::Stored as _;
@@ -33,16 +32,12 @@ impl<R: Runtime> SharedLog<R> {
         self.log_state().memory = memory;
     }
 
-    /// Enables the forms of records that the cluster's feature level allows.
-    pub fn set_level(&self, level: Level) {
-        if level >= Level::LARGE_INLINE_PAYLOADS {
-            let mut log_state = self.log_state();
-            let bytes_max = log_state.index.inline_bytes_max();
-            log_state.lone.allow(bytes_max);
-            if level >= Level::SCATTERED_PAYLOADS {
-                log_state.scattered_bytes_max = log_state.index.scattered_bytes_max();
-            }
-        }
+    /// Lets records hold large payloads. Releases before 0.4.0 cannot read those, so this must follow the migration.
+    pub fn allow_large_records(&self) {
+        let mut log_state = self.log_state();
+        let bytes_max = log_state.index.inline_bytes_max();
+        log_state.lone.allow(bytes_max);
+        log_state.scattered_bytes_max = log_state.index.scattered_bytes_max();
     }
 
     /// The node's memory budget.

@@ -75,7 +75,7 @@ impl<R: Runtime> Driver<R> {
         leading.set_disk_full(self.replica.state().reserve_only());
         // A transaction lives for 32 of these, which then covers its commits.
         leading.set_round_trip(self.replica.round_trip() + self.replica.allowance().commit() / 8);
-        let level = leading.update_level(self.links.gate().level().unwrap_or(Level::FIRST));
+        let level = leading.update_level(self.links.gate().level().unwrap_or(Level::BASE));
         let turn = Turn {
             leading,
             now,

@@ -164,6 +164,7 @@ impl<R: Runtime> ControllerDriver<R> {
                 false => self.context.runtime().rest(POLL_INTERVAL).await,
             }
             let Some(outputs) = self.poll_outputs() else {
+                crate::legacy::migrate(&self.leader).await;
                 continue;
             };
             self.start_pass();

@@ -21,6 +21,7 @@ use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_replication::detector::Detector;
 use polyfs_schema::codec;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::FsStats;
@@ -104,11 +105,16 @@ impl<R: Runtime> MasterLeader<R> {
         &self.master_client
     }
 
-    fn replica(&self) -> Option<Replica<R>> {
+    pub(crate) fn replica(&self) -> Option<Replica<R>> {
         self.groups.replica(GroupId::MASTER)
     }
 
+    /// The applied state. There is none before the [migration](crate::legacy), so no service of the master runs until then.
     pub(crate) fn state(&self) -> Option<Arc<MasterState>> {
+        self.state_at_any_level().filter(|it| it.level >= Level::BASE)
+    }
+
+    pub(crate) fn state_at_any_level(&self) -> Option<Arc<MasterState>> {
         let replica = self.replica()?;
         // Read first, so that the state is at least as new as this entry.
         let applied = replica.state().record().applied?;
@@ -145,7 +151,7 @@ impl<R: Runtime> MasterLeader<R> {
     }
 
     /// Proposes entries together, with the time for their events. Returns the result of the last.
-    pub(super) async fn propose_dated(&self, entries: &[Entry]) -> Option<Applied> {
+    pub(crate) async fn propose_dated(&self, entries: &[Entry]) -> Option<Applied> {
         let mut applied = None;
         for all in Entry::pack(self.context.runtime().now().wall, entries) {
             applied = Some(self.propose(all).await?);

@@ -146,6 +146,9 @@ impl<R: Runtime> Master<R> {
         mount: MountInfo,
         request: MasterRequest,
     ) -> Option<MasterReply> {
+        if self.context.links().gate().awaits_migration() {
+            return None;
+        }
         match request {
             MasterRequest::OpenSession {
                 volume,

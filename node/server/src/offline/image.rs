@@ -106,7 +106,7 @@ impl<K: Disk> Image<K> {
             Some(bytes) => Stored::from_stored(&bytes)?,
             None => Level::FIRST,
         };
-        Levels::BUILD.check(level)?;
+        Levels::BUILD.with_older().check(level)?;
         let (durable, diverged) = (records(&before)?, set_aside(&before)?);
         if let Some(log) = &log
             && lost_batch(&*dir, &before, &log.report)?.is_some()
