@@ -50,7 +50,7 @@ fn survivor(node: u64, epoch: u64, end: u32, last: (u64, u64)) -> Inventory {
         node: NodeId(node),
         store: StoreId(node.into()),
         boot: BootNumber(1),
-        level: Level::SPLITS,
+        level: Level(2),
         addresses: BTreeMap::new(),
         highest: (GroupId(90), ReplicaId(900)),
         replicas: vec![(summary, Extract::default())],
@@ -418,7 +418,7 @@ fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
     (master.0.group, master.0.region) = (GroupId::MASTER, None);
     node.replicas.extend([data, master]);
     // The borrowed chunk is missing. Below level 8, its placeholder needs a guard in the data region.
-    for (level, is_kept) in [(Level(8), true), (Level::ERASURE, false)] {
+    for (level, is_kept) in [(Level(8), true), (Level(7), false)] {
         node.level = level;
         let (plan, loss) = plan(core::slice::from_ref(&node), ROOT).unwrap();
         assert_eq!((loss.repairs.incomplete.len(), loss.groups.len()), (1, 1));

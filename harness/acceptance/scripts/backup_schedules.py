@@ -99,7 +99,7 @@ def check_obstacles() -> None:
     abandoned = Cluster(4)
     backup("create default target --take-over")
     abandoned.destroy()
-    cluster = Cluster(3, flags="--max-feature-level 8")
+    cluster = Cluster(3)
     backup("create default target --take-over")
     default = cluster.mount("default")
     default.put("new", b"new")

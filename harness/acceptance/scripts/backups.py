@@ -325,7 +325,7 @@ def check_tree() -> None:
         assert shown["again"][key] == shown["data"][key], shown
     passed("a restored volume has the tree and the options of the original")
 
-    second, before = Cluster(2, flags="--max-feature-level 7"), target.files()
+    second, before = Cluster(2), target.files()
     refused(f"create default {url}", "belongs to another cluster")
     assert target.files() == before and not snapshots("default")
     first.destroy()
@@ -340,8 +340,8 @@ def check_tree() -> None:
     overwrite(tree.root / "regrown", 0, 10)
     assert backup(f"create data {url} --take-over")["read_bytes"] > 4_000_000
     assert_restores(listing(tree.root), url)
-    assert not snapshots("data") and len(backup(f"list {url}")) == 3
-    passed("a cluster at level 7 takes the target over, and reads everything")
+    assert len(snapshots("data")) == 1 and len(backup(f"list {url}")) == 3
+    passed("another cluster takes the target over, and reads everything")
     backup(f"prune {url} --keep-last 1")
     left = [it["id"] for it in backup(f"list {url}")]
     assert len(left) == 2 and left[0] == new, left

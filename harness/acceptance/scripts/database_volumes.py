@@ -97,10 +97,6 @@ def check_options() -> None:
     check_commands()
     check_copies()
     check_precedence(cluster)
-    Cluster(1, flags="--max-feature-level 9")
-    run("volume create db --for database", 1, "needs feature level 10")
-    run("volume show db", 1)
-    passed("a cluster whose mounts may ignore a timeout refuses it")
 
 
 class Caller:

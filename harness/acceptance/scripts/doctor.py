@@ -131,7 +131,7 @@ def cluster() -> None:
         Thread(target=slow_proxy, args=[port], daemon=True).start()
     resolve(1, h2="127.0.0.2")
     resolve(2, h1="127.0.0.2")
-    first = node(1, "--zone a --max-feature-level 5")
+    first = node(1, "--zone a --max-feature-level 10")
     node(2, "--zone a", "faketime --exclude-monotonic -f +90")
     third = node(3, "--zone b")
     report = settled()
@@ -139,7 +139,6 @@ def cluster() -> None:
         report,
         "error filesystem node n2 is on tmpfs",
         r"warning clock-skew .* n2 is (89|90)\.\d s ahead",
-        "skipped clock-skew n1",
         "warning round-trip .*from n1 to n2",
         r"warning zones .*zone a \(n1, n2\)",
         "warning versions .*held back by n1$",
@@ -157,14 +156,14 @@ def cluster() -> None:
     resolve(2, h1="127.0.0.2", h3="127.0.0.9")
     resolve(3, h2="127.0.0.9")
     node(3, "")
-    # n1 is too old to relay.
-    broken = "error reachability n2 cannot reach n3"
-    report = await_report(lambda it: has(it, broken))
+    relayed = "warning reachability .*n1 relays"
+    report = await_report(lambda it: has(it, relayed))
     assert not report["tolerance"]["nodes"][0]["may_fail"]
 
     first.kill()
-    report = await_report(lambda it: has(it, "error health .*not a quorum"))
-    expect(report, broken, "error reachability node n1", "error filesystem node n2")
+    broken = "error reachability n2 cannot reach n3"
+    report = await_report(lambda it: has(it, "error health .*not a quorum") and has(it, broken))
+    expect(report, "error reachability node n1", "error filesystem node n2")
 
 
 def on_terminal(words: str, *patterns: str) -> str:

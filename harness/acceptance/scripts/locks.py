@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Locks and signals on a healthy cluster at feature level 3. Usage: locks.py MOUNT_A MOUNT_B"""
+"""Locks and signals on a healthy cluster. Usage: locks.py MOUNT_A MOUNT_B"""
 
 import ctypes
 import errno

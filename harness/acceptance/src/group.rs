@@ -39,11 +39,11 @@ impl Group {
 
 /// Each rolling upgrade: the release that it starts from, and its test.
 pub fn upgrades() -> Vec<(&'static str, &'static str)> {
-    let basic = released::all().map(|it| (it, upgrade::ROLLING.id));
-    // The first release has no volumes.
-    let volumes = released::all().skip(1).map(|it| (it, upgrade::VOLUMES.id));
-    let open = (released::LAST_OPEN, scripted::CLOSED_UPGRADE.id);
-    basic.chain(volumes).chain([open]).collect()
+    vec![
+        (released::LATEST, upgrade::ROLLING.id),
+        (released::LATEST, upgrade::VOLUMES.id),
+        (released::LAST_OPEN, scripted::CLOSED_UPGRADE.id),
+    ]
 }
 
 /// How a test ended.

@@ -31,11 +31,11 @@ const ARCHIVED: Timestamp = Timestamp {
 const INLINE: usize = 4096;
 const CHUNKED: usize = 9000;
 
-fn setup_at(level: Level) -> Cluster {
+fn setup_at() -> Cluster {
     // Only on an exclusive volume does a write-back outlast close(2), so that a create can join it.
     let mut cluster = Cluster::new(Config {
         settings: VolumeSettings::default().with(Setting::Exclusive, true),
-        ..Config::at(level)
+        ..Config::at(Level::BASE)
     });
     // The first file admits the session.
     let file = written(&mut cluster, "first", 1);
@@ -45,7 +45,7 @@ fn setup_at(level: Level) -> Cluster {
 }
 
 fn setup() -> Cluster {
-    setup_at(Level::BATCHES)
+    setup_at()
 }
 
 /// The number of log entries since the last call.
@@ -172,15 +172,9 @@ fn name_in_half(is_upper: bool) -> String {
 
 #[test]
 fn tar_needs_at_most_five_entries_per_file_and_cp_four() {
-    for (level, len, copied) in [
-        (Level::BATCHES, INLINE, 3),
-        (Level::BATCHES, CHUNKED, 4),
-        (Level::BATCHES, 1 << 20, 4),
-        (Level::VOLUMES, INLINE, 4),
-        (Level::VOLUMES, CHUNKED, 6),
-    ] {
+    for (len, copied) in [(INLINE, 3), (CHUNKED, 4), (1 << 20, 4)] {
         for is_tar in [false, true] {
-            let cluster = &mut setup_at(level);
+            let cluster = &mut setup_at();
             cluster.pass(COMMITS_EXPECTED_FOR);
             let (ino, handle) = written(cluster, "a", len);
             assert_eq!(
@@ -202,7 +196,7 @@ fn tar_needs_at_most_five_entries_per_file_and_cp_four() {
             assert_eq!(
                 entries(cluster),
                 copied + usize::from(is_tar),
-                "{len} bytes at level {level}"
+                "{len} bytes"
             );
             let attr = stored(cluster, ino);
             assert_eq!(

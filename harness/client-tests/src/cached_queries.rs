@@ -13,8 +13,8 @@ use polyfs_schema::vfs::{Call, DirEntry, Outcome, Reply, XattrMode};
 use crate::calls;
 use crate::cluster::{Cluster, Packet, ROOT};
 
-fn setup(level: Level) -> Cluster {
-    let mut cluster = Cluster::at(level);
+fn setup() -> Cluster {
+    let mut cluster = Cluster::at(Level::BASE);
     create(&mut cluster, "first");
     cluster
 }
@@ -64,7 +64,7 @@ fn list(cluster: &mut Cluster) -> Vec<DirEntry> {
 
 #[test]
 fn a_new_file_needs_no_xattr_query_even_during_a_chmod() {
-    let cluster = &mut setup(Level::BATCHES);
+    let cluster = &mut setup();
     let ino = create(cluster, "f");
     assert_eq!(cluster.clients[0].cached_attr(ino).unwrap().mode, 0o644);
     queries(cluster);
@@ -93,7 +93,7 @@ fn a_new_file_needs_no_xattr_query_even_during_a_chmod() {
 
 #[test]
 fn the_absence_of_xattrs_ends_with_the_view_although_the_content_lease_stays() {
-    let cluster = &mut setup(Level::BATCHES);
+    let cluster = &mut setup();
     let ino = create(cluster, "f");
     assert_eq!(
         get(cluster, ino, "security.capability"),
@@ -110,7 +110,7 @@ fn the_absence_of_xattrs_ends_with_the_view_although_the_content_lease_stays() {
 
 #[test]
 fn a_local_setxattr_ends_the_absence() {
-    let cluster = &mut setup(Level::BATCHES);
+    let cluster = &mut setup();
     let (ino, value) = (create(cluster, "f"), Bytes::from_static(b"v"));
     cluster.network.hold(Packet::is_response);
     cluster.start(Call::SetXattr {
@@ -133,17 +133,8 @@ fn a_local_setxattr_ends_the_absence() {
 }
 
 #[test]
-fn views_say_nothing_of_xattrs_below_level_5() {
-    let cluster = &mut setup(Level::VOLUMES);
-    let ino = create(cluster, "f");
-    queries(cluster);
-    assert_eq!(get(cluster, ino, "user.a"), Err(FsError::NoData));
-    assert_eq!(queries(cluster), 1);
-}
-
-#[test]
 fn a_listed_directory_needs_no_query_until_another_mount_changes_it() {
-    let cluster = &mut setup(Level::BATCHES);
+    let cluster = &mut setup();
     for number in 0..300 {
         create(cluster, &format!("f{number}"));
     }

@@ -16,10 +16,10 @@ const YEAR: i64 = 365 * 86_400;
 const AHEAD: [(i64, i64); 3] = [(YEAR, 0), (0, YEAR), (YEAR, YEAR)];
 const BEHIND: [(i64, i64); 3] = [(-YEAR, 0), (0, -YEAR), (-YEAR, -YEAR)];
 
-fn cluster(level: Level, is_deferred: bool) -> Cluster {
+fn cluster(is_deferred: bool) -> Cluster {
     let mut cluster = Cluster::new(Config {
         settings: VolumeSettings::default().with(Setting::DeferredMetadata, is_deferred),
-        ..Config::two_mounts(level)
+        ..Config::two_mounts(Level::BASE)
     });
     cluster.now.wall.seconds = 50 * YEAR;
     create(&mut cluster, "first");
@@ -61,7 +61,7 @@ fn assert_present(cluster: &mut Cluster, ino: Ino, case: &str) {
 fn new_files_return_to_real_time() {
     for offsets in AHEAD.into_iter().chain(BEHIND) {
         for is_deferred in [false, true] {
-            let cluster = &mut cluster(Level::CLOCK_CORRECTION, is_deferred);
+            let cluster = &mut cluster(is_deferred);
             set_clocks(cluster, offsets);
             for number in 0..8 {
                 create(cluster, &format!("wrong{number}"));
@@ -85,10 +85,7 @@ fn a_changed_file_returns_to_real_time() {
             ("touch", 10),
             ("chmod", 9000),
         ] {
-            let (cluster, case) = (
-                &mut cluster(Level::CLOCK_CORRECTION, false),
-                format!("{offsets:?} {change}"),
-            );
+            let (cluster, case) = (&mut cluster(false), format!("{offsets:?} {change}"));
             set_clocks(cluster, offsets);
             let file @ (ino, _) = create(cluster, "file");
             append(cluster, file, bytes);
@@ -126,7 +123,7 @@ fn a_changed_file_returns_to_real_time() {
 
 #[test]
 fn a_file_that_is_never_clean_returns_to_real_time() {
-    let cluster = &mut cluster(Level::CLOCK_CORRECTION, false);
+    let cluster = &mut cluster(false);
     let file @ (ino, handle) = create(cluster, "log");
     for offset in [YEAR, 0] {
         cluster.faults.clock_offsets = (0, offset);
@@ -148,7 +145,7 @@ fn one_late_clock_or_a_small_step_sets_no_time_back() {
         ((0, -YEAR), None),
         ((-50, -50), None),
     ] {
-        let cluster = &mut cluster(Level::CLOCK_CORRECTION, false);
+        let cluster = &mut cluster(false);
         cluster.rights = rights;
         let file = create(cluster, "file");
         let first = stat(cluster, 1, file.0).mtime;
@@ -165,19 +162,4 @@ fn one_late_clock_or_a_small_step_sets_no_time_back() {
             last = written;
         }
     }
-}
-
-#[test]
-fn a_cluster_with_the_fault_recovers_when_it_reaches_level_9() {
-    let cluster = &mut cluster(Level(8), false);
-    for (name, offset) in [("wrong", YEAR), ("stuck", 0)] {
-        set_clocks(cluster, (offset, 0));
-        let (ino, _) = create(cluster, name);
-        assert!(stat(cluster, 0, ino).mtime.is_far_after(cluster.now.wall));
-    }
-    for state in cluster.states(Space::Meta) {
-        polyfs_region::raise_level(state, Level::CLOCK_CORRECTION).unwrap();
-    }
-    let (ino, _) = create(cluster, "right");
-    assert_present(cluster, ino, "after the upgrade");
 }

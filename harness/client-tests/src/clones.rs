@@ -29,7 +29,7 @@ const SOURCE: VolumeId = VolumeId::DEFAULT;
 const CLONE: VolumeId = VolumeId(2);
 
 fn setup() -> Cluster {
-    Cluster::at(Level::SNAPSHOTS)
+    Cluster::at(Level::BASE)
 }
 
 fn make(cluster: &mut Cluster, dir: Ino, name: &str, new: NewInode) -> Attr {

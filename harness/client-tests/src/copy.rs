@@ -13,8 +13,8 @@ use crate::rng::Rng;
 
 const MIB: usize = 1 << 20;
 
-fn setup(level: Level) -> (Cluster, [File; 2]) {
-    let mut cluster = Cluster::at(level);
+fn setup() -> (Cluster, [File; 2]) {
+    let mut cluster = Cluster::at(Level::BASE);
     let files = ["a", "b"].map(|name| calls::created(cluster.call(calls::create(ROOT, name))));
     (cluster, files)
 }
@@ -55,7 +55,7 @@ fn copy(cluster: &mut Cluster, from: (File, usize), to: (File, usize), len: usiz
 
 #[test]
 fn no_data_passes_through_the_mount_and_holes_stay_holes() {
-    let (mut cluster, [a, b]) = setup(Level::BATCHES);
+    let (mut cluster, [a, b]) = setup();
     write(&mut cluster, a, 0, &vec![1; 2 * MIB]);
     write(&mut cluster, a, 5 * MIB, b"dirty");
     let mut at = 0;
@@ -82,7 +82,7 @@ fn no_data_passes_through_the_mount_and_holes_stay_holes() {
 fn random_copies_match_a_model() {
     let mut copies = 0;
     for seed in 0..8 {
-        let ((mut cluster, files), mut rng) = (setup(Level::BATCHES), Rng::new(seed));
+        let ((mut cluster, files), mut rng) = (setup(), Rng::new(seed));
         let mut model = [Vec::new(), Vec::new()];
         for round in 0..30 {
             let mut near_boundary =
@@ -134,7 +134,7 @@ fn grow(model: &mut Vec<u8>, len: usize) {
 
 #[test]
 fn a_failed_copy_leaves_nothing_beyond_the_end() {
-    let (mut cluster, [a, b]) = setup(Level::BATCHES);
+    let (mut cluster, [a, b]) = setup();
     write(&mut cluster, a, 0, &vec![1; 3 * MIB]);
     write(&mut cluster, b, 0, &[2; 5000]);
     cluster.faults.unreadable_chunk = Some(2);
@@ -154,7 +154,7 @@ fn a_failed_copy_leaves_nothing_beyond_the_end() {
 
 #[test]
 fn a_change_of_the_source_waits_for_the_copy() {
-    let (mut cluster, [a, b]) = setup(Level::BATCHES);
+    let (mut cluster, [a, b]) = setup();
     write(&mut cluster, a, 0, &[1; 9000]);
     cluster.call(Call::SYNC_MOUNT).unwrap();
     cluster.network.hold(Packet::is_response);
@@ -183,12 +183,11 @@ fn a_change_of_the_source_waits_for_the_copy() {
 
 #[test]
 fn a_refused_copy_sends_nothing() {
-    for (level, handle, to, error) in [
-        (Level::VOLUMES, None, 0, FsError::Unsupported),
-        (Level::BATCHES, Some(Handle(999)), 0, FsError::BadHandle),
-        (Level::BATCHES, None, usize::MAX, FsError::TooLarge),
+    for (handle, to, error) in [
+        (Some(Handle(999)), 0, FsError::BadHandle),
+        (None, usize::MAX, FsError::TooLarge),
     ] {
-        let (mut cluster, [a, b]) = setup(level);
+        let (mut cluster, [a, b]) = setup();
         write(&mut cluster, a, 0, &[1; 9000]);
         cluster.trace.sent.clear();
         assert_eq!(

@@ -24,7 +24,7 @@ const BYTES: usize = 3;
 fn start(mounts: usize) -> Cluster {
     Cluster::new(Config {
         mounts,
-        ..Config::two_mounts(Level::COURTESY)
+        ..Config::two_mounts(Level::BASE)
     })
 }
 
@@ -82,7 +82,7 @@ struct Checker {
 
 impl Checker {
     fn new(seed: u64) -> Self {
-        let level = [Level::COURTESY, Levels::BUILD.newest][usize::from(seed % 2 == 1)];
+        let level = [Level::BASE, Levels::BUILD.newest][usize::from(seed % 2 == 1)];
         let mut checker = Self {
             cluster: Cluster::new(Config {
                 mounts: MOUNTS,

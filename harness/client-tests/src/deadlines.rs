@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Packet, ROOT};
 
 #[test]
 fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     cluster.network.hold(Packet::is_response);
     let call = cluster.start(Call::GetAttr { ino: ROOT });
     for second in 1..=100_u8 {
@@ -31,7 +31,7 @@ fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
 
 #[test]
 fn the_master_learns_before_the_next_renewal_that_a_mount_has_no_timeout() {
-    let mut cluster = Cluster::at(Level::COURTESY);
+    let mut cluster = Cluster::at(Level::BASE);
     let (client, now) = (&mut cluster.clients[0], cluster.now);
     let expected = MasterRequest::SetPatient {
         session: client.session_id().unwrap(),

@@ -25,7 +25,7 @@ fn make(number: u32) -> Call {
 
 /// The root has so many files, which mount 1 has made.
 fn setup(files: u32) -> Cluster {
-    let mut cluster = Cluster::new(Config::two_mounts(Level(9)));
+    let mut cluster = Cluster::new(Config::two_mounts(Level::BASE));
     for number in 0..files {
         cluster.call_on(1, make(number)).unwrap();
     }

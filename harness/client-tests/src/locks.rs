@@ -17,8 +17,8 @@ type Program = (usize, LockOwner);
 const PROGRAMS: [Program; 3] = [(0, LockOwner(1)), (1, LockOwner(1)), (0, LockOwner(2))];
 
 /// A file that both mounts have open.
-fn shared_file(level: Level) -> (Cluster, Ino) {
-    let mut cluster = Cluster::new(Config::two_mounts(level));
+fn shared_file() -> (Cluster, Ino) {
+    let mut cluster = Cluster::new(Config::two_mounts(Level::BASE));
     let mut ino = ROOT;
     for mount in 0..2 {
         let new = new_inode(FileKind::Regular, 0o600);
@@ -90,7 +90,7 @@ fn slowest_wake(
 fn a_waiter_wakes_within_three_round_trips() {
     for waiter in [PROGRAMS[1], PROGRAMS[2]] {
         for calls in [1, 8] {
-            let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+            let (mut cluster, ino) = shared_file();
             let slowest = slowest_wake(&mut cluster, ino, [PROGRAMS[0], waiter], calls);
             assert!(slowest <= 3, "{waiter:?} after {calls} calls: {slowest} ms");
         }
@@ -129,7 +129,7 @@ fn finish_turn(
 /// The round trips that two mounts need to pass a lock and a changed file between them: at most, and at most once they
 /// have stopped using delegations, whose return takes longer.
 fn slowest_handover(is_contended: bool) -> [u128; 2] {
-    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let (mut cluster, ino) = shared_file();
     let files = [0, 1].map(|mount| open(&mut cluster, mount, ino));
     let locking = start_lock(&mut cluster, ino, PROGRAMS[0], LockKind::Exclusive);
     finish_turn(&mut cluster, 0, files[0], locking, 0);
@@ -160,7 +160,7 @@ fn the_lease_moves_with_the_lock() {
 
 #[test]
 fn a_waiter_that_is_overtaken_takes_the_lease_only_once() {
-    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let (mut cluster, ino) = shared_file();
     let file = open(&mut cluster, 0, ino);
     let [one, waiter, two] = PROGRAMS;
     let locking = start_lock(&mut cluster, ino, one, LockKind::Exclusive);
@@ -181,23 +181,18 @@ fn a_waiter_that_is_overtaken_takes_the_lease_only_once() {
 }
 
 #[test]
-fn a_waiter_polls_if_notices_are_lost_or_the_level_has_none() {
-    for level in [Level::ERASURE, Level::LOCK_NOTICES] {
-        let (mut cluster, ino) = shared_file(level);
-        cluster.faults.lost_recalls = Some(RecallKind::LockFreed);
-        let slowest = slowest_wake(&mut cluster, ino, [PROGRAMS[0], PROGRAMS[1]], 1);
-        assert!((4..=510).contains(&slowest), "{slowest} ms");
-        assert_eq!(
-            cluster.trace.recalls.contains(&RecallKind::LockFreed),
-            level == Level::LOCK_NOTICES
-        );
-    }
+fn a_waiter_polls_if_notices_are_lost() {
+    let (mut cluster, ino) = shared_file();
+    cluster.faults.lost_recalls = Some(RecallKind::LockFreed);
+    let slowest = slowest_wake(&mut cluster, ino, [PROGRAMS[0], PROGRAMS[1]], 1);
+    assert!((4..=510).contains(&slowest), "{slowest} ms");
+    assert!(cluster.trace.recalls.contains(&RecallKind::LockFreed));
 }
 
 /// Each early wake-up must replace the waiter's timer.
 #[test]
 fn a_waiter_that_keeps_losing_polls_no_faster() {
-    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let (mut cluster, ino) = shared_file();
     let [one, waiter, two] = PROGRAMS;
     lock(&mut cluster, ino, one, LockKind::Exclusive);
     let waiting = start_lock(&mut cluster, ino, waiter, LockKind::Exclusive);
@@ -219,7 +214,7 @@ fn a_waiter_that_keeps_losing_polls_no_faster() {
 
 /// The entries and recalls of 40 turns, in which the mounts alternate and each make `calls` lock calls and an unlock.
 fn cost_of_turns(calls: usize) -> (usize, usize) {
-    let (mut cluster, ino) = shared_file(Level::LOCK_NOTICES);
+    let (mut cluster, ino) = shared_file();
     for turn in 0..60 {
         if turn == 20 {
             cluster.trace.clear();

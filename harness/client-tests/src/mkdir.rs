@@ -30,7 +30,7 @@ fn has_reserved(cluster: &Cluster) -> bool {
 
 #[test]
 fn a_nested_mkdir_is_one_entry_and_its_region_stays_splittable() {
-    let mut cluster = Cluster::at(Level::BATCHES);
+    let mut cluster = Cluster::at(Level::BASE);
     let top = mkdir(&mut cluster, ROOT, "top").ino;
     assert!(has_reserved(&cluster), "the top level is scattered");
     let (mut shares, mut salts) = (PlaceLoads::default(), BTreeSet::new());
@@ -51,22 +51,20 @@ fn a_nested_mkdir_is_one_entry_and_its_region_stays_splittable() {
 }
 
 #[test]
-fn older_clusters_and_scattering_clients_reserve_numbers() {
-    for (level, scatters) in [(Level::VOLUMES, false), (Level::BATCHES, true)] {
-        let mut cluster = Cluster::at(level);
-        cluster.clients[0].scatter_directories(scatters);
-        let top = mkdir(&mut cluster, ROOT, "top").ino;
-        cluster.trace.entries.clear();
-        for number in 0..8 {
-            mkdir(&mut cluster, top, &format!("d{number}"));
-        }
-        assert!(has_reserved(&cluster));
+fn a_scattering_client_reserves_numbers() {
+    let mut cluster = Cluster::at(Level::BASE);
+    cluster.clients[0].scatter_directories(true);
+    let top = mkdir(&mut cluster, ROOT, "top").ino;
+    cluster.trace.entries.clear();
+    for number in 0..8 {
+        mkdir(&mut cluster, top, &format!("d{number}"));
     }
+    assert!(has_reserved(&cluster));
 }
 
 #[test]
 fn a_transaction_starts_with_begin() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     cluster.split_root(&[128]);
     cluster.pass(LEASE_TERM);
     let mut chmod = |mode| {

@@ -15,7 +15,7 @@ use crate::calls::{self, new_inode};
 use crate::cluster::{Cluster, ROOT};
 
 fn setup() -> Cluster {
-    Cluster::at(Level::VOLUMES)
+    Cluster::at(Level::BASE)
 }
 
 /// With mode 0o666 and umask 0o077.
@@ -90,20 +90,6 @@ fn whiteout(cluster: &mut Cluster, from: &str, to: &str) -> Outcome {
         mode,
         victim: None,
     })
-}
-
-#[test]
-fn below_level_4_the_new_operations_fail_cleanly() {
-    let cluster = &mut Cluster::at(Level::FIRST);
-    let (file, _) = create(cluster, "f", false).unwrap();
-    assert_eq!(file.mode, 0o600);
-    assert_eq!(create(cluster, "", false), Err(FsError::Unsupported));
-    assert_eq!(whiteout(cluster, "f", "g"), Err(FsError::Invalid));
-    assert_eq!(
-        set_acl(cluster, file.ino, AclKind::Access, acl(7, 7, 7)),
-        Err(FsError::Unsupported)
-    );
-    assert_eq!(get_acl(cluster, file.ino), Err(FsError::NoData));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Config, ROOT};
 
 /// Mount 0 has the file open.
 fn setup() -> (Cluster, File) {
-    let mut cluster = Cluster::new(Config::two_mounts(Level(9)));
+    let mut cluster = Cluster::new(Config::two_mounts(Level::BASE));
     let file = calls::created(cluster.call(calls::create(ROOT, "log")));
     (cluster, file)
 }

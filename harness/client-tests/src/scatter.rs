@@ -12,8 +12,8 @@ use crate::calls::{self, File};
 use crate::cluster::{Cluster, Config, Packet, ROOT};
 
 /// A file that is one hole, in a cluster with a round trip of a millisecond.
-fn sparse_file(level: Level, chunks: u64) -> (Cluster, File) {
-    let mut cluster = Cluster::new(Config::two_mounts(level));
+fn sparse_file(chunks: u64) -> (Cluster, File) {
+    let mut cluster = Cluster::new(Config::two_mounts(Level::BASE));
     let file = calls::created(cluster.call(calls::create(ROOT, "table")));
     cluster
         .call(calls::truncate(file.0, chunks * CHUNK_BYTES))
@@ -91,7 +91,7 @@ fn split(cluster: &mut Cluster, (ino, _): File) {
 
 #[test]
 fn pages_in_holes_take_three_round_trips() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 64);
+    let (mut cluster, file) = sparse_file(64);
     assert_eq!(save(&mut cluster, file, &distant(32), 1), (3, 3));
     assert_eq!(allocations(&cluster), 1);
     verify(&mut cluster, file, &distant(32), 1);
@@ -99,7 +99,7 @@ fn pages_in_holes_take_three_round_trips() {
 
 #[test]
 fn scattered_overwrites_take_one_round_trip() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 256);
+    let (mut cluster, file) = sparse_file(256);
     save(&mut cluster, file, &distant(128), 1);
     assert_eq!(save(&mut cluster, file, &distant(128), 2), (1, 9));
     verify(&mut cluster, file, &distant(128), 2);
@@ -107,7 +107,7 @@ fn scattered_overwrites_take_one_round_trip() {
 
 #[test]
 fn a_snapshot_keeps_the_pages_of_every_chunk_in_an_entry() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 16);
+    let (mut cluster, file) = sparse_file(16);
     save(&mut cluster, file, &distant(8), 1);
     cluster.snapshot("before");
     assert_eq!(save(&mut cluster, file, &distant(8), 2).1, 1);
@@ -116,19 +116,12 @@ fn a_snapshot_keeps_the_pages_of_every_chunk_in_an_entry() {
     verify(&mut cluster, file, &distant(8), 2);
 }
 
-#[test]
-fn below_level_9_each_chunk_has_its_own_entries() {
-    let (mut cluster, file) = sparse_file(Level(8), 16);
-    assert_eq!(save(&mut cluster, file, &distant(8), 1), (10, 8));
-    verify(&mut cluster, file, &distant(8), 1);
-}
-
 /// Write-back starts at 8 MiB or less, so most of these pages join a running pipeline.
 #[test]
 fn a_growing_sparse_file_needs_few_allocations() {
     let mut cluster = Cluster::new(Config {
         write_back_bytes_max: 64 << 20,
-        ..Config::two_mounts(Level::SCATTERED_WRITES)
+        ..Config::two_mounts(Level::BASE)
     });
     let file = calls::created(cluster.call(calls::create(ROOT, "table")));
     let chunks = distant(5000);
@@ -139,7 +132,7 @@ fn a_growing_sparse_file_needs_few_allocations() {
 
 #[test]
 fn holes_may_lie_among_the_chunks_allocated_ahead() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 64);
+    let (mut cluster, file) = sparse_file(64);
     save(&mut cluster, file, &[17, 19], 1);
     let chunks = [3, 20, 22, 36, 37, 50];
     save(&mut cluster, file, &chunks, 2);
@@ -149,7 +142,7 @@ fn holes_may_lie_among_the_chunks_allocated_ahead() {
 
 #[test]
 fn a_write_that_spans_a_split_is_divided() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 32);
+    let (mut cluster, file) = sparse_file(32);
     let chunks = [13, 15, 17, 19];
     save(&mut cluster, file, &chunks, 1);
     write(&mut cluster, file, &chunks, 2);
@@ -162,7 +155,7 @@ fn a_write_that_spans_a_split_is_divided() {
 
 #[test]
 fn a_write_that_preceded_a_split_is_not_repeated() {
-    let (mut cluster, file) = sparse_file(Level::SCATTERED_WRITES, 32);
+    let (mut cluster, file) = sparse_file(32);
     save(&mut cluster, file, &[15, 17], 1);
     write(&mut cluster, file, &[15, 17], 2);
     cluster.network.hold(Packet::is_response);

@@ -50,7 +50,7 @@ fn set(cluster: &mut Cluster, set: SetAttr) -> Attr {
 
 /// A root with 21 files, split across three regions.
 fn split_root() -> Cluster {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     for number in 0..20 {
         create(&mut cluster, number);
     }
@@ -175,7 +175,7 @@ fn setattr_applies_to_every_part_of_a_split_directory() {
 
 #[test]
 fn a_lease_survives_a_split() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     // The first create admits the session.
     create(&mut cluster, 0);
     let ino = create(&mut cluster, 1).ino;
@@ -202,7 +202,7 @@ fn a_lease_survives_a_split() {
 /// stall for a lease term at each split.
 #[test]
 fn a_mount_with_many_leases_does_not_stall_after_a_split() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     for number in 0..10_200 {
         create(&mut cluster, number);
     }
@@ -231,7 +231,7 @@ fn sends_lookup(cluster: &mut Cluster, cell: u8) -> bool {
 /// P8: a mount that asserts to the child has invalidated the parent's views, even without a response from the parent.
 #[test]
 fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     assert!(sends_lookup(&mut cluster, 200));
     assert!(!sends_lookup(&mut cluster, 200));
     cluster.split_root(&[192]);
@@ -243,7 +243,7 @@ fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
 /// P8: the child has received this mount's complete assertion, and the mount had no earlier grant from the parent.
 #[test]
 fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     cluster.split_root(&[128]);
     assert!(sends_lookup(&mut cluster, 5));
     cluster.network.hold(Packet::is_response);
@@ -274,7 +274,7 @@ fn is_admitted(cluster: &mut Cluster) -> bool {
 /// 382).
 #[test]
 fn a_session_is_admitted_only_with_its_first_view() {
-    let mut cluster = Cluster::at(Level::FIRST);
+    let mut cluster = Cluster::at(Level::BASE);
     cluster.call(Call::ListXattr { ino: ROOT }).unwrap();
     assert!(!is_admitted(&mut cluster));
     stat(&mut cluster);

@@ -30,7 +30,7 @@ fn start_sync(config: Config) -> (Cluster, File, CallId) {
 fn stat_and_seek_wait_for_no_step_of_a_sync() {
     let (mut cluster, file @ (ino, handle), sync) = start_sync(Config {
         write_back_bytes_max: (FILE_PAGES * PAGE_BYTES) as usize,
-        ..Config::two_mounts(Level(9))
+        ..Config::two_mounts(Level::BASE)
     });
     // This one waits for buffer space.
     cluster.start(write_pages(file, 0, FILE_PAGES));
@@ -51,7 +51,7 @@ fn stat_and_seek_wait_for_no_step_of_a_sync() {
 
 /// Runs a sync until its commit is applied, and drops the response.
 fn await_commit() -> (Cluster, File) {
-    let (mut cluster, file, sync) = start_sync(Config::two_mounts(Level(9)));
+    let (mut cluster, file, sync) = start_sync(Config::two_mounts(Level::BASE));
     let commits = |body: &RequestBody| matches!(body, RequestBody::MetaOp(_));
     cluster.trace.clear();
     cluster.until(|it| it.trace.requests().any(commits).then_some(()));
@@ -79,7 +79,7 @@ fn direct_rounds(threads: usize) -> u128 {
     let request_latency = 5 * MILLISECOND;
     let (mut cluster, (ino, _), sync) = start_sync(Config {
         request_latency,
-        ..Config::two_mounts(Level(9))
+        ..Config::two_mounts(Level::BASE)
     });
     cluster.finish(sync).unwrap();
     let flags = OpenFlags {

@@ -32,8 +32,8 @@ fn start_append(cluster: &mut Cluster, (ino, handle): File) -> CallId {
 }
 
 /// A new file with four synced appends.
-fn appended(level: Level, prepare: fn(&mut Cluster)) -> (Cluster, File) {
-    let mut cluster = Cluster::at(level);
+fn appended(prepare: fn(&mut Cluster)) -> (Cluster, File) {
+    let mut cluster = Cluster::at(Level::BASE);
     prepare(&mut cluster);
     let file = create(&mut cluster);
     for _ in 0..4 {
@@ -50,7 +50,7 @@ fn committed_size(cluster: &mut Cluster, ino: Ino) -> u64 {
 
 #[test]
 fn an_append_is_one_entry_and_its_size_follows_within_a_second() {
-    let (mut cluster, file @ (ino, _)) = appended(Level::OPEN_TAILS, |_| {});
+    let (mut cluster, file @ (ino, _)) = appended(|_| {});
     cluster.trace.entries.clear();
     start_append(&mut cluster, file);
     let is_append = matches!(
@@ -70,7 +70,7 @@ fn an_append_is_one_entry_and_its_size_follows_within_a_second() {
 
 #[test]
 fn a_mount_with_an_open_tail_regains_its_lease_as_a_writer() {
-    let (mut cluster, (ino, handle)) = appended(Level::OPEN_TAILS, |_| {});
+    let (mut cluster, (ino, handle)) = appended(|_| {});
     // A pause outlasts the lease, and a read precedes the next tick.
     cluster.now.mono = cluster.now.mono + 2 * LEASE_TERM;
     cluster.trace.sent.clear();
@@ -101,19 +101,17 @@ impl QuotaSource for NearlyFull {
 }
 
 #[test]
-fn no_tail_is_opened_near_a_quota_or_below_level_8() {
-    let limited = appended(Level::OPEN_TAILS, |cluster| {
+fn no_tail_is_opened_near_a_quota() {
+    let (mut cluster, (ino, _)) = appended(|cluster| {
         cluster.region(META).leader.set_quotas(Arc::new(NearlyFull));
     });
-    for (mut cluster, (ino, _)) in [limited, appended(Level::ERASURE, |_| {})] {
-        let size = committed_size(&mut cluster, ino);
-        assert_eq!(size, 4 * RECORD_BYTES, "a tail was opened");
-    }
+    let size = committed_size(&mut cluster, ino);
+    assert_eq!(size, 4 * RECORD_BYTES, "a tail was opened");
 }
 
 #[test]
 fn a_mount_with_an_open_tail_refuses_a_hold() {
-    let (mut cluster, file) = appended(Level::OPEN_TAILS, |_| {});
+    let (mut cluster, file) = appended(|_| {});
     let notice = EraNotice::Hold(VolumeEra {
         volume: VolumeId(1),
         era: Era(1),

@@ -14,15 +14,10 @@ use crate::workspace::Workspace;
 pub const LATEST: &str = "09f5de6";
 /// The last release whose clusters had no secret by default.
 pub const LAST_OPEN: &str = "09f5de6";
-/// The commits of the other releases, oldest first.
-const EARLIER: &[&str] = &["b6a809c", "893bb70", "67875bb", "2908ce9"];
+/// The last release from which a cluster cannot be upgraded node by node.
+pub const LAST_UNSUPPORTED: &str = "2908ce9";
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 const VERSION_LIMIT: Duration = Duration::from_secs(60);
-
-/// The commits of all releases, oldest first.
-pub fn all() -> impl Iterator<Item = &'static str> {
-    EARLIER.iter().copied().chain([LATEST])
-}
 
 /// Replaces the directory `source` with a checkout of `commit`.
 fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
@@ -46,12 +41,16 @@ pub fn identify(binary: &Path) -> Result<&'static str> {
     let version = process::check("--version", command.arg("--version"), VERSION_LIMIT)?;
     release_in(&version).with_context(|| {
         let (binary, version) = (binary.display(), version.trim());
-        format!("{binary} is `{version}`, not a release; build it in a checkout of one")
+        format!(
+            "{binary} is `{version}`, not release 0.3.0 or later; build it in a checkout of one"
+        )
     })
 }
 
 fn release_in(version: &str) -> Option<&'static str> {
-    all().find(|commit| version.contains(&format!("({commit}")))
+    [LAST_UNSUPPORTED, LATEST]
+        .into_iter()
+        .find(|commit| version.contains(&format!("({commit}")))
 }
 
 /// A release's binary, from the cache if it was built before.
@@ -88,9 +87,9 @@ mod tests {
 
     #[test]
     fn only_the_commit_of_a_release_identifies_it() {
-        assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some("893bb70"));
+        assert_eq!(release_in("polyfs 0.3.0 (2908ce992b2c)"), Some("2908ce9"));
         assert_eq!(release_in("polyfs 0.4.0 (09f5de6d)"), Some(LATEST));
-        assert_eq!(release_in("polyfs 0.1.0 (1e6ed893bb70)"), None);
+        assert_eq!(release_in("polyfs 0.1.0 (1e6ed2908ce9)"), None);
         assert_eq!(release_in("polyfs 0.1.0 (unknown)"), None);
     }
 }

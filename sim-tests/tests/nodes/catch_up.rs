@@ -7,7 +7,7 @@ use polyfs_master::entry::Entry;
 use polyfs_raft::replica::Replica;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::vfs::Call;
 use polyfs_sim_tests::cluster::testbed::purge_logs;
@@ -271,9 +271,7 @@ fn a_former_leader_is_sent_no_overwritten_data() {
 #[test]
 fn only_the_logs_that_pin_space_are_purged() {
     once(async || {
-        // At level 9 the overwritten data would be purged before space is short.
-        let levels = Levels::BUILD.up_to(Level(8));
-        let (mut cluster, mount, busy) = with_file_at(levels, &pages(1, MIB)).await;
+        let (mut cluster, mount, busy) = with_file_at(Levels::BUILD, &pages(1, MIB)).await;
         cluster.kill(3).await;
         let purged = |group| {
             let leader = replica(&cluster, cluster.leader(group)?, group);

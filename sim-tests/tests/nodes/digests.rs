@@ -9,7 +9,7 @@ use polyfs_access::scrub::{self, Comparison};
 use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_store::state::{RegionKv as _, StateDb};
 
 use crate::nodes::rollback::{three_nodes, wait, write};
@@ -102,18 +102,15 @@ fn a_replica_with_other_content_and_valid_checksums_is_set_aside() {
 
 #[test]
 fn replicas_that_were_not_compared_are_reported() {
-    for (level, why) in [
-        (Level::RESILIENCE, "only 2 of 3"),
-        (Level::SPLITS, "feature level 3"),
-    ] {
-        once(async move || {
-            let mut cluster = three_nodes(1, Levels::BUILD.up_to(level)).await;
-            cluster.kill(3).await;
-            wait(8).await;
-            let found = compare(&cluster).await;
-            assert_eq!(found.is_unsupported, level < Level::RESILIENCE);
-            assert!(!found.is_clean() && found.equal.is_empty());
-            assert!(found.unchecked.concat().contains(why), "{found:?}");
-        });
-    }
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        cluster.kill(3).await;
+        wait(8).await;
+        let found = compare(&cluster).await;
+        assert!(!found.is_clean() && found.equal.is_empty());
+        assert!(
+            found.unchecked.concat().contains("only 2 of 3"),
+            "{found:?}"
+        );
+    });
 }

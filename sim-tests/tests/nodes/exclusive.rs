@@ -18,7 +18,6 @@ use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{Call, Handle, LockKind, LockOwner, OpenFlags, Reply};
@@ -383,28 +382,14 @@ fn names_locks_and_a_takeover_work_without_two_of_twelve_machines() {
 }
 
 #[test]
-fn a_mounted_volume_becomes_exclusive_at_level_8_and_still_has_snapshots() {
+fn a_mounted_volume_becomes_exclusive_and_still_has_snapshots() {
     once(async || {
-        let mut cluster =
-            Cluster::bootstrap_with_levels(3, Levels::BUILD.up_to(Level::ERASURE)).await;
+        let cluster = Cluster::bootstrap(3).await;
         let (options, on) = (VolumeOptions::default(), [(Setting::Exclusive, true)]);
-        let admin = Access::inside(cluster.nodes[&1].clone());
-        let refused = volume::create_with(&admin, VOLUME, &options, &on).await;
-        assert_eq!(refused, Err(VolumeError::ExclusiveUnsupported));
+        let admin = connect(&cluster, "admin").await;
         let db = volume::create(&admin, VOLUME, &options)
             .await
             .expect("it is created");
-        drop(admin);
-        cluster.kill(1).await;
-        cluster.levels = Levels::BUILD;
-        cluster.start(1).await;
-        cluster
-            .until("the level is raised", |status| {
-                status.level.current >= Level::EXCLUSIVE_VOLUMES
-            })
-            .await;
-
-        let admin = connect(&cluster, "admin").await;
         let (one, two) = (
             take_over(&cluster, "one").await,
             take_over(&cluster, "two").await,

@@ -79,11 +79,8 @@ fn term_histories_match_their_golden_bytes() {
 }
 
 #[test]
-fn command_levels_are_used_only_at_level_4() {
-    for (newest, logged) in [
-        (Level::SPLITS, Level::FIRST),
-        (Level::VOLUMES, Level::VOLUMES),
-    ] {
+fn a_command_raises_its_region_to_the_level_of_the_cluster() {
+    for newest in [Level::BASE, Levels::BUILD.newest] {
         once(async move || {
             let mut cluster = Cluster::bootstrap_with_levels(72, Levels::BUILD.up_to(newest)).await;
             cluster.join().await;
@@ -131,7 +128,7 @@ fn command_levels_are_used_only_at_level_4() {
             let found = replica
                 .state()
                 .read(|state| Ok((region::level(state)?, state.read_chunk(&chunk, 0, 6)?)));
-            assert_eq!(found, Ok((logged, Some(Bytes::from("abcde\0")))));
+            assert_eq!(found, Ok((newest, Some(Bytes::from("abcde\0")))));
         });
     }
 }

@@ -14,7 +14,7 @@ use polyfs_region::orphan;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::Space;
@@ -135,32 +135,29 @@ fn a_dormant_mount_sends_one_renewal_every_two_seconds() {
 }
 
 #[test]
-fn a_mount_renews_its_leases_below_level_8_or_with_an_open_file() {
-    each(0..2, async |case| {
-        let level = [Level::ERASURE, Level::IDLE_MOUNTS][usize::from(case == 1)];
-        let cluster = cluster_of(1, case, Levels::BUILD.up_to(level)).await;
+fn a_mount_with_an_open_file_renews_its_leases() {
+    once(async || {
+        let cluster = cluster_of(1, 1, Levels::BUILD).await;
         let (mount, _) = used_mount(&cluster, "idle").await;
-        if level == Level::IDLE_MOUNTS {
-            let (dir, name) = (mount.root, "idle".into());
-            let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
-                panic!("the file exists")
-            };
-            let flags = OpenFlags {
-                read: true,
-                ..OpenFlags::default()
-            };
-            mount
-                .call(Call::Open {
-                    ino: attr.ino,
-                    flags,
-                })
-                .await
-                .expect("it opens");
-        }
+        let (dir, name) = (mount.root, "idle".into());
+        let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
+            panic!("the file exists")
+        };
+        let flags = OpenFlags {
+            read: true,
+            ..OpenFlags::default()
+        };
+        mount
+            .call(Call::Open {
+                ino: attr.ino,
+                flags,
+            })
+            .await
+            .expect("it opens");
         time::sleep(SETTLING).await;
         for _ in 0..10 {
             let frame = bytes_during(&cluster, "idle", time::sleep(Duration::from_millis(600)));
-            assert!(frame.await > 0, "no lease frame at level {level}");
+            assert!(frame.await > 0, "no lease frame");
         }
     });
 }
@@ -444,54 +441,51 @@ fn requests(client: &mut Client) -> Vec<(MessageId, MasterRequest)> {
 }
 
 #[test]
-fn a_client_requests_and_merges_map_changes_from_level_8() {
-    for (level, expected) in [
-        (Level::ERASURE, MasterRequest::Map),
-        (Level::IDLE_MOUNTS, MasterRequest::MapSince { version: 5 }),
-    ] {
-        let now = Now::default();
-        let mut client = Client::new(config(), 1, now);
-        client.minimise_idle_traffic();
-        client.set_level(level);
-        let respond = |client: &mut Client, message, reply| {
-            client.handle_input(now, Input::MasterAnswer { message, reply });
-            requests(client)
-        };
-        let first = requests(&mut client);
-        assert_eq!(first[1].1, MasterRequest::Map);
-        let lines = vec![line(1, 1), line(2, 1)];
+fn a_client_requests_and_merges_map_changes() {
+    let now = Now::default();
+    let mut client = Client::new(config(), 1, now);
+    client.minimise_idle_traffic();
+    let respond = |client: &mut Client, message, reply| {
+        client.handle_input(now, Input::MasterAnswer { message, reply });
+        requests(client)
+    };
+    let first = requests(&mut client);
+    assert_eq!(first[1].1, MasterRequest::Map);
+    let lines = vec![line(1, 1), line(2, 1)];
+    respond(
+        &mut client,
+        first[1].0,
+        MasterReply::Map { version: 5, lines },
+    );
+    let (session, renewal, root) = (SessionId(1), Renewal(1), VolumeId::DEFAULT.root());
+    let sent = respond(
+        &mut client,
+        first[0].0,
+        MasterReply::Opened {
+            session,
+            renewal,
+            root,
+        },
+    );
+    let renewed = MasterReply::Renewed {
+        renewal,
+        map: 6,
+        low_on_space: false,
+    };
+    let sent = respond(&mut client, sent[0].0, renewed);
+    assert_eq!(
+        Vec::from_iter(sent.iter().map(|it| &it.1)),
+        [&MasterRequest::MapSince { version: 5 }]
+    );
+    let lines = vec![line(2, 3)];
+    assert_eq!(
         respond(
             &mut client,
-            first[1].0,
-            MasterReply::Map { version: 5, lines },
-        );
-        let (session, renewal, root) = (SessionId(1), Renewal(1), VolumeId::DEFAULT.root());
-        let sent = respond(
-            &mut client,
-            first[0].0,
-            MasterReply::Opened {
-                session,
-                renewal,
-                root,
-            },
-        );
-        let renewed = MasterReply::Renewed {
-            renewal,
-            map: 6,
-            low_on_space: false,
-        };
-        let sent = respond(&mut client, sent[0].0, renewed);
-        assert_eq!(Vec::from_iter(sent.iter().map(|it| &it.1)), [&expected]);
-        let lines = vec![line(2, 3)];
-        assert_eq!(
-            respond(
-                &mut client,
-                sent[0].0,
-                MasterReply::Map { version: 6, lines }
-            ),
-            []
-        );
-        let replicas = [1, 2].map(|group| client.replica_nodes(GroupId(group)));
-        assert_eq!(replicas, [[NodeId(1)], [NodeId(3)]]);
-    }
+            sent[0].0,
+            MasterReply::Map { version: 6, lines }
+        ),
+        []
+    );
+    let replicas = [1, 2].map(|group| client.replica_nodes(GroupId(group)));
+    assert_eq!(replicas, [[NodeId(1)], [NodeId(3)]]);
 }

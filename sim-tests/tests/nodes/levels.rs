@@ -1,4 +1,4 @@
-//! Two releases side by side: a node that knows only the first feature level stands for the older one.
+//! Two releases side by side: a node that knows only level 10 stands for release 0.4.0.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use polyfs_access::Access;
 use polyfs_access::status::{look_with_reasons, operate};
 use polyfs_client::ClientConfig;
 use polyfs_driver as client;
-use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::find::{FindError, Finder};
+use polyfs_net::links::Links;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::admin::{Answer, Order, Request};
 use polyfs_schema::ids::{GroupId, NodeId};
@@ -25,13 +25,9 @@ use crate::nodes::support::{once, time};
 const NEW: Levels = Levels::BUILD;
 const OLD: Levels = Levels {
     oldest: Level::FIRST,
-    newest: Level::FIRST,
+    newest: Level::BASE,
 };
 const REFUSAL: UnknownLevel = UnknownLevel::Newer(NEW.newest, OLD);
-
-fn regions(status: &ClusterStatus) -> usize {
-    status.regions.meta + status.regions.data
-}
 
 /// What a mount on a machine without a node does first.
 async fn outsider(
@@ -44,13 +40,11 @@ async fn outsider(
     Access::outside(host, finder.knowing(known)).await
 }
 
-/// Three old nodes, with regions that would be split if the level allowed it.
+/// Three old nodes with some files.
 async fn old_cluster() -> Cluster {
     let mut cluster = Cluster::bootstrap_with_levels(70, OLD).await;
     cluster.join().await;
     cluster.join().await;
-    let (name, value) = ("region_size".into(), "64KiB".into());
-    cluster.propose(Entry::Set { name, value }).await;
     let mount = cluster.mount(1).await;
     for number in 0..8 {
         let name = format!("file {number}");
@@ -69,7 +63,7 @@ async fn restart(cluster: &mut Cluster, node: u64, known: Levels) {
 fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old() {
     once(async || {
         let mut cluster = old_cluster().await;
-        let first = regions(&cluster.until_ok(3).await.0);
+        cluster.until_ok(3).await;
         for node in 1..=2 {
             restart(&mut cluster, node, NEW).await;
             let old: Vec<_> = (node + 1..=3).map(NodeId).collect();
@@ -80,16 +74,14 @@ fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old()
             upgraded.write(upgraded.root, &name, b"mixed").await;
             assert_eq!(other.read(other.root, &name).await, b"mixed"[..]);
             let (status, _) = cluster.until_ok(3).await;
-            assert_eq!(status.level.current, Level::FIRST);
-            assert_eq!(regions(&status), first, "nothing is split at that level");
+            assert_eq!(status.level.current, Level::BASE);
         }
         let old_mount = outsider(&cluster, "old mount", OLD).await;
         let old_mount = old_mount.expect("it knows the level");
 
         restart(&mut cluster, 3, NEW).await;
-        let is_split = |status: &ClusterStatus| regions(status) > first;
-        let (status, _) = cluster.until("regions are split", is_split).await;
-        assert_eq!(status.level.current, NEW.newest);
+        let is_raised = |status: &ClusterStatus| status.level.current == NEW.newest;
+        let (status, _) = cluster.until("the level is raised", is_raised).await;
         assert_eq!(status.level.held_back_by, []);
 
         let is_told = |_: &ClusterStatus| old_mount.links().gate().left_out() == Some(REFUSAL);
@@ -122,12 +114,11 @@ fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old()
 #[test]
 fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
     once(async || {
-        let old = NEW.up_to(Level::SPLITS);
-        let mut cluster = Cluster::bootstrap_with_levels(71, old).await;
+        let mut cluster = Cluster::bootstrap_with_levels(71, OLD).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
-        let access = outsider(&cluster, "laptop", old)
+        let access = outsider(&cluster, "laptop", OLD)
             .await
             .expect("it knows the level");
         let config = ClientConfig {
@@ -147,7 +138,7 @@ fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
         }
         let origin = format!("from {}", cluster.fabric.ip("laptop"));
         let is_named = |status: &ClusterStatus| {
-            assert_eq!(status.level.current, Level::SPLITS);
+            assert_eq!(status.level.current, Level::BASE);
             status.why.iter().any(|why| why.contains(&origin))
         };
         cluster.until("the mount is named", is_named).await;
@@ -185,7 +176,7 @@ fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
         cluster.until("the master leads", |_| true).await;
         cluster.fabric.stall_disk(&name(1));
         time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(cluster.state(1).level, Level::FIRST);
+        assert_eq!(cluster.state(1).level, Level::BASE);
         let open = MasterRequest::OpenSession {
             volume: "default".into(),
             read_only: false,
@@ -205,30 +196,54 @@ fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
 
 #[test]
 fn reasons_are_the_same_as_texts_and_as_codes() {
-    for level in [Level(9), Level::TYPED_REASONS] {
-        once(async move || {
-            let cluster = Cluster::bootstrap_with_levels(79, NEW.up_to(level)).await;
-            let is_ready = |it: &ClusterStatus| {
-                it.level.current == level && it.reasons().contains(&HealthReason::SingleNode)
-            };
-            cluster.until("the node serves", is_ready).await;
-            // The node learns the level from a heartbeat.
-            time::sleep(Duration::from_secs(2)).await;
-            let access = outsider(&cluster, "admin", NEW).await.unwrap();
-            access.await_level().await;
-            assert_eq!(access.links().gate().level(), Some(level));
+    once(async || {
+        let cluster = Cluster::bootstrap(79).await;
+        let is_ready = |it: &ClusterStatus| it.reasons().contains(&HealthReason::SingleNode);
+        cluster.until("the node serves", is_ready).await;
+        let access = outsider(&cluster, "admin", NEW).await.unwrap();
+        let (view, reasons) = look_with_reasons(&access).await;
+        assert!(reasons.contains(&HealthReason::SingleNode), "{reasons:?}");
+        assert_eq!(view.reasons(), reasons);
 
-            let (view, reasons) = look_with_reasons(&access).await;
-            assert!(reasons.contains(&HealthReason::SingleNode), "{reasons:?}");
-            assert_eq!(view.reasons(), reasons);
+        let node = NodeId(9);
+        let (order, reason) = (Order::Undrain { node }, RefusalReason::UnknownNode { node });
+        let released = operate(&access, &Request::Order(order.clone())).await;
+        assert_eq!(released, Some(Answer::Refused(reason.released_text())));
+        let answer = operate(&access, &Request::TypedOrder(order)).await;
+        let outcome = CommandOutcome::from_answer(&answer.unwrap());
+        assert_eq!(outcome, Some(CommandOutcome::Refused(reason.into())));
+    });
+}
 
-            let node = NodeId(9);
-            let (order, reason) = (Order::Undrain { node }, RefusalReason::UnknownNode { node });
-            let released = operate(&access, &Request::Order(order.clone())).await;
-            assert_eq!(released, Some(Answer::Refused(reason.released_text())));
-            let answer = operate(&access, &CommandOutcome::request(order, Some(level))).await;
-            let outcome = CommandOutcome::from_answer(&answer.unwrap());
-            assert_eq!(outcome, Some(CommandOutcome::Refused(reason.into())));
-        });
-    }
+/// Only a node that awaits the migration stops, and only for a node. It stops no process of the old cluster.
+#[test]
+fn a_peer_below_level_10_is_refused() {
+    const BELOW: Levels = Levels {
+        oldest: Level::FIRST,
+        newest: Level(9),
+    };
+    once(async || {
+        let cluster = Cluster::masterless(80).await;
+        let host = cluster.fabric.host("old");
+        let mut identity = cluster.nodes[&1].identity();
+        identity.node = NodeId(4);
+        for (id, node) in &cluster.nodes {
+            let gate = node.links().gate();
+            if *id != 1 {
+                gate.require_migration();
+            }
+            if *id == 2 {
+                node.learn_level(Level::BASE).await;
+            }
+            let mount = Links::outside(host.clone(), identity.cluster, BELOW);
+            let old = Links::new(host.clone(), identity, BELOW);
+            let newer = (*id == 2).then_some(UnknownLevel::Newer(Level::BASE, BELOW));
+            for (peer, stops) in [(mount, false), (old, *id == 3)] {
+                assert!(peer.introduce(&node.address()).await.is_err());
+                assert_eq!(peer.gate().left_out(), newer, "node {id}");
+                let older = stops.then_some(UnknownLevel::Older(Level(9), NEW));
+                assert_eq!(gate.left_out(), older, "node {id}");
+            }
+        }
+    });
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use polyfs_net::runtime::Lane;
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Level;
 use polyfs_server::metrics::sync_times;
 
 use crate::nodes::support::cluster::{Cluster, name};
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 async fn cluster(seed: u64) -> Cluster {
     let cluster = Cluster::masterless(seed).await;
     for node in cluster.nodes.values() {
-        node.learn_level(Level::LARGE_INLINE_PAYLOADS).await;
+        node.learn_level(Level::BASE).await;
     }
     cluster.put(0, 0, Bytes::new()).await;
     cluster.converge().await;
@@ -86,20 +86,13 @@ fn a_stream_of_small_extents_stays_out_of_the_log() {
 }
 
 #[test]
-fn the_log_stays_readable_for_earlier_releases_until_the_level_rises() {
-    for (newest, copies) in [(Level(8), 0), (Level::LARGE_INLINE_PAYLOADS, 1)] {
-        once(async move || {
-            let levels = Levels {
-                newest,
-                ..Levels::BUILD
-            };
-            let cluster = Cluster::bootstrap_with_levels(1, levels).await;
-            let (mount, content) = (cluster.mount(1).await, vec![7; 256 * KIB]);
-            sleep(Duration::from_secs(2)).await;
-            let before = logged(&cluster, 1);
-            mount.write(mount.root, "file", &content).await;
-            let found = (logged(&cluster, 1) - before) / content.len();
-            assert_eq!(found, copies, "copies in the log at {newest:?}");
-        });
-    }
+fn a_node_that_knows_the_level_logs_a_lone_payload() {
+    once(async || {
+        let cluster = Cluster::bootstrap(1).await;
+        let (mount, content) = (cluster.mount(1).await, vec![7; 256 * KIB]);
+        sleep(Duration::from_secs(2)).await;
+        let before = logged(&cluster, 1);
+        mount.write(mount.root, "file", &content).await;
+        assert_eq!((logged(&cluster, 1) - before) / content.len(), 1);
+    });
 }

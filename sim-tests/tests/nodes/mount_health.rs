@@ -7,7 +7,7 @@ use polyfs_access::mount_health;
 use polyfs_driver::health;
 use polyfs_net::runtime::Lane;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::mount_health::MountHealth;
 use polyfs_schema::status::Verdict;
 
@@ -24,7 +24,7 @@ async fn three(levels: Levels) -> Cluster {
 }
 
 async fn listed(cluster: &Cluster) -> MountHealth {
-    let health = mount_health::list(&access(cluster), Level::MOUNT_HEALTH).await;
+    let health = mount_health::list(&access(cluster)).await;
     health.expect("the master responds")
 }
 
@@ -76,19 +76,5 @@ fn a_loss_outlives_its_mount_and_the_master() {
         cluster.until_ok(3).await;
         let losses = listed(&cluster).await.losses;
         assert!(matches!(&losses[..], [(it, _)] if it.mountpoint == "/mnt"));
-    });
-}
-
-/// An earlier node could not decode the report.
-#[test]
-fn nothing_is_reported_below_level_10() {
-    once(async || {
-        let cluster = three(Levels::BUILD.up_to(Level(9))).await;
-        let mount = cluster.mount(2).await;
-        health::set_name(&mount.client, "host", "/mnt");
-        mount.client.mark_lost(&[mount.root]);
-        pause(3).await;
-        let unmounted = time::timeout(Duration::from_secs(1), unmount(mount)).await;
-        assert!(unmounted.is_ok(), "the mount waits for no report");
     });
 }

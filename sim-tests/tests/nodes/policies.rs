@@ -6,7 +6,6 @@ use polyfs_access::tolerance::ok_to_stop;
 use polyfs_access::{placement, volume};
 use polyfs_master::entry::Entry;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::placement::VolumePlacement;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::status::Verdict;
@@ -38,7 +37,7 @@ async fn cluster(seed: u64, replicas: Replicas) -> (Cluster, VolumeId) {
 }
 
 async fn placement(cluster: &Cluster, id: VolumeId) -> VolumePlacement {
-    let status = placement::status(&access(cluster), Level::POOLS).await;
+    let status = placement::status(&access(cluster)).await;
     status.expect("the master responds").volumes[&id].clone()
 }
 

@@ -14,7 +14,7 @@ use polyfs_net::runtime::{FrameReceiver as _, FrameSender as _, Net as _, Runtim
 use polyfs_net::wire::{Dialler, Hello, Message, WIRE_VERSION};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::place::Ino;
 use polyfs_schema::relay::{Endpoint, TunnelId, TunnelMessage};
@@ -349,26 +349,6 @@ fn the_death_of_a_relay_does_not_look_like_the_peers() {
             assert!(!cluster.nodes[&follower].links().seems_exited(process));
             sleep_ms(50).await;
         }
-    });
-}
-
-/// A node closes a connection on which a message above its level arrives.
-#[test]
-fn an_older_node_is_never_sent_a_tunnel() {
-    each(1..=3, async |old| {
-        let mut cluster = Cluster::masterless(old).await;
-        cluster.kill(old).await;
-        cluster.levels = Levels::BUILD.up_to(Level::POOLS);
-        cluster.start(old).await;
-        let reach = async |from: u64, to| cluster.nodes[&from].links().reach(NodeId(to)).await;
-        sleep_ms(2_000).await;
-        let hops = [reach(1, 3).await.unwrap(), reach(2, 3).await.unwrap()];
-        break_link(&cluster, "m1", "m2", Fault::Rejects).await;
-        for _ in 0..10 {
-            sleep_ms(500).await;
-            assert!(reach(1, 2).await.is_none());
-        }
-        assert!(hops.iter().all(|conn| conn.is_open()), "node {old} is old");
     });
 }
 

@@ -10,7 +10,7 @@ use polyfs_master::status::ClusterStatus;
 use polyfs_memory_disk::MemoryDir;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::split::Measure;
 use polyfs_store::disk::Dir as _;
@@ -242,53 +242,35 @@ fn a_fork_behind_purged_logs_is_found() {
     });
 }
 
-#[test]
-fn a_fork_is_found_among_peers_that_send_no_history() {
-    once(async || {
-        let fork = Fork {
-            new_leaders: &[2, 3, 2],
-            new_files: 1,
-            ..Fork::default()
-        };
-        fork.run(3, Levels::BUILD.up_to(Level::SPLITS)).await;
-    });
-}
-
-/// The only voter restarts twice from the same state. Below level 3 its learner gets no nonce, so only the entries differ.
+/// The only voter restarts twice from the same state.
 #[test]
 fn a_term_that_one_leader_uses_twice_is_found() {
-    for (level, reason) in [
-        (Level::RESILIENCE, "two leaders"),
-        (Level::SPLITS, "different entries"),
-    ] {
-        once(async move || {
-            let mut cluster = Cluster::bootstrap_with_levels(1, Levels::BUILD.up_to(level)).await;
-            cluster.join().await;
-            wait(15).await;
-            let image = snapshot(&cluster.dirs[&1]);
-            cluster.kill(1).await;
-            cluster.start(1).await;
-            write(&cluster, 1, "lost", 4).await;
-            wait(3).await;
-            cluster.kill(1).await;
-            cluster.kill(2).await;
-            cluster.dirs.insert(1, image);
-            cluster.levels = Levels::BUILD;
-            cluster.start(1).await;
-            write(&cluster, 1, "new", 8).await;
-            cluster.start(2).await;
-            wait(10).await;
-            let aside = cluster.nodes[&2].set_aside().unwrap();
-            assert!(
-                aside.iter().all(|it| it.reason.contains(reason)),
-                "{aside:?}"
-            );
-            assert!(
-                keeps(&cluster.dirs[&2], "lost3"),
-                "not set aside: {aside:?}"
-            );
-        });
-    }
+    once(async || {
+        let mut cluster = Cluster::bootstrap(1).await;
+        cluster.join().await;
+        wait(15).await;
+        let image = snapshot(&cluster.dirs[&1]);
+        cluster.kill(1).await;
+        cluster.start(1).await;
+        write(&cluster, 1, "lost", 4).await;
+        wait(3).await;
+        cluster.kill(1).await;
+        cluster.kill(2).await;
+        cluster.dirs.insert(1, image);
+        cluster.start(1).await;
+        write(&cluster, 1, "new", 8).await;
+        cluster.start(2).await;
+        wait(10).await;
+        let aside = cluster.nodes[&2].set_aside().unwrap();
+        assert!(
+            aside.iter().all(|it| it.reason.contains("two leaders")),
+            "{aside:?}"
+        );
+        assert!(
+            keeps(&cluster.dirs[&2], "lost3"),
+            "not set aside: {aside:?}"
+        );
+    });
 }
 
 #[test]

@@ -11,7 +11,7 @@ use polyfs_net::wire::Reply;
 use polyfs_raft::replica::Replica;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{Fence, GroupId, Renewal, SessionId};
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, DataOp, Header, Refusal, Request, RequestBody, Space,
@@ -215,19 +215,5 @@ fn a_leader_that_missed_the_end_learns_it_without_a_link_to_the_master() {
         transfer(&cluster, group, absent).await;
         let late = write(&cluster, group, session).await;
         assert_eq!(late, REFUSED, "a forgotten session is served");
-    });
-}
-
-#[test]
-fn below_level_9_every_region_logs_the_end_but_not_all_at_once() {
-    once(async || {
-        let (cluster, mount) = used_cluster(Levels::BUILD.up_to(Level(8)), 40).await;
-        let session = unmount(&cluster, &mount).await;
-        let groups = positions(&cluster, Space::Data);
-        let is_everywhere = || groups.keys().all(|it| has_recorded(&cluster, *it, session));
-        time::sleep(2 * POLL).await;
-        assert!(!is_everywhere(), "all {} were woken at once", groups.len());
-        until_forgotten(&cluster, 10).await;
-        assert!(is_everywhere());
     });
 }

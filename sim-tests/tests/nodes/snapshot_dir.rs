@@ -11,7 +11,7 @@ use polyfs_model::calls;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
@@ -93,43 +93,18 @@ impl Browser {
 }
 
 #[test]
-fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
+fn a_volume_shows_its_snapshots_only_after_opting_in() {
     once(async || {
-        let old = Levels {
-            newest: Level(8),
-            ..Levels::BUILD
-        };
-        let mut cluster = Cluster::bootstrap_with_levels(91, old).await;
+        let mut cluster = Cluster::bootstrap(91).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
-        assert!(!is_on_after_create(&cluster, "old").await);
-        assert_eq!(
-            turn_on(&cluster).await,
-            Err(VolumeError::SnapshotDirUnsupported)
-        );
         snapshot::create(&access(&cluster), VOLUME, "s")
             .await
             .unwrap();
-
-        cluster.levels = Levels::BUILD;
-        for node in 1..=3 {
-            cluster.kill(node).await;
-            cluster.start(node).await;
-            cluster.until_ok(3).await;
-        }
-        cluster
-            .until("the level rises", |it| {
-                it.level.current >= Level::SNAPSHOT_DIR
-            })
-            .await;
-        assert!(!is_on_after_create(&cluster, "old").await);
         assert!(!is_on_after_create(&cluster, "new").await);
 
         let mount = cluster.mount(1).await;
-        while mount.client.level() < Level::SNAPSHOT_DIR {
-            sleep(Duration::from_secs(1)).await;
-        }
         let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
         assert_eq!(
             browser.names().await,
@@ -152,34 +127,28 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
 }
 
 #[test]
-fn only_root_may_enter_a_restricted_directory_and_that_needs_level_10() {
-    for level in [Level::SNAPSHOT_DIR, Level::ROOT_SNAPSHOT_DIR] {
-        once(async move || {
-            let mut cluster = Cluster::bootstrap_with_levels(93, Levels::BUILD.up_to(level)).await;
-            cluster.join().await;
-            cluster.join().await;
-            cluster.until_ok(3).await;
-            turn_on(&cluster).await.unwrap();
-            let access = &access(&cluster);
-            let found = volume::find(access, "default").await.unwrap();
-            let root = [
-                (Setting::SnapshotDir, false),
-                (Setting::RootSnapshotDir, true),
-            ];
-            let refusal = volume::configure(access, &found, &root).await.err();
-            let mount = cluster.mount(1).await;
-            let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
-            let outcome = browser.call(None, Call::GetAttr { ino: DIRECTORY }).await;
-            let Ok(Reply::Attr(attr)) = outcome else {
-                panic!("getattr: {outcome:?}");
-            };
-            let expected = match level {
-                Level::SNAPSHOT_DIR => (Some(VolumeError::RootSnapshotDirUnsupported), 0o555),
-                _ => (None, 0o500),
-            };
-            assert_eq!((refusal, attr.mode), expected);
-        });
-    }
+fn only_root_may_enter_a_restricted_directory() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(93).await;
+        cluster.join().await;
+        cluster.join().await;
+        cluster.until_ok(3).await;
+        turn_on(&cluster).await.unwrap();
+        let access = &access(&cluster);
+        let found = volume::find(access, "default").await.unwrap();
+        let root = [
+            (Setting::SnapshotDir, false),
+            (Setting::RootSnapshotDir, true),
+        ];
+        volume::configure(access, &found, &root).await.unwrap();
+        let mount = cluster.mount(1).await;
+        let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
+        let outcome = browser.call(None, Call::GetAttr { ino: DIRECTORY }).await;
+        let Ok(Reply::Attr(attr)) = outcome else {
+            panic!("getattr: {outcome:?}");
+        };
+        assert_eq!(attr.mode, 0o500);
+    });
 }
 
 #[test]

@@ -8,7 +8,6 @@ use polyfs_access::{Access, snapshot};
 use polyfs_master::entry::Entry;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{GroupId, VolumeId};
-use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::schedule::{Interval, Schedule};
 use polyfs_schema::snapshot::SnapshotInfo;
 use polyfs_schema::volume::VolumeError;
@@ -43,7 +42,7 @@ async fn fill(cluster: &mut Cluster, files: usize) -> Mount {
 
 async fn status(cluster: &Cluster) -> SpaceStatus {
     let status = space::status(&access(cluster)).await;
-    let status = status.expect("the cluster is up").expect("it is upgraded");
+    let status = status.expect("the cluster is up");
     assert_eq!(status.unmeasured_regions, 0);
     status
 }
@@ -63,13 +62,9 @@ async fn snapshots(cluster: &Cluster) -> Vec<SnapshotInfo> {
 }
 
 #[test]
-fn data_from_before_an_upgrade_is_attributed_without_waking_or_rescanning_regions() {
+fn data_is_attributed_without_waking_or_rescanning_regions() {
     once(async || {
-        let old = Levels {
-            newest: Level(8),
-            ..Levels::BUILD
-        };
-        let mut cluster = Cluster::bootstrap_with_levels(90, old).await;
+        let mut cluster = Cluster::bootstrap(90).await;
         let mount = fill(&mut cluster, 20).await;
         snapshot::create(&access(&cluster), VOLUME, "s")
             .await
@@ -77,23 +72,6 @@ fn data_from_before_an_upgrade_is_attributed_without_waking_or_rescanning_region
         for file in ["0", "1", "2"] {
             mount.punch(mount.root, file, FILE).await;
         }
-        assert_eq!(space::status(&access(&cluster)).await, Ok(None));
-        assert_eq!(
-            set_limit(&cluster, FILE).await,
-            Err(VolumeError::SnapshotLimitUnsupported)
-        );
-
-        cluster.levels = Levels::BUILD;
-        for node in 1..=3 {
-            cluster.kill(node).await;
-            cluster.start(node).await;
-            cluster.until_ok(3).await;
-        }
-        cluster
-            .until("the level rises", |it| {
-                it.level.current >= Level::SNAPSHOT_LIMITS
-            })
-            .await;
         let (name, value) = ("region_size".into(), "128KiB".into());
         cluster.propose(Entry::Set { name, value }).await;
         sleep(4 * SETTLE).await;

@@ -76,7 +76,10 @@ fn a_node_refuses_other_versions_and_keeps_serving() {
                 }
             }
             for (levels, refusal) in [
-                (APART, HelloRefusal::Apart(Levels::BUILD, APART)),
+                (
+                    APART,
+                    HelloRefusal::Apart(Levels::BUILD.with_older(), APART),
+                ),
                 (NEXT, HelloRefusal::Cluster(cluster)),
             ] {
                 let answer =
@@ -106,7 +109,7 @@ fn a_waypoint_refuses_other_versions_and_keeps_serving() {
             );
         }
         let answer = told(&host, &address, question(WIRE_VERSION, APART)).await;
-        let refusal = HelloRefusal::Apart(Levels::BUILD, APART);
+        let refusal = HelloRefusal::Apart(Levels::BUILD.with_older(), APART);
         assert_eq!(answer, Message::Told(Err(refusal)));
         let answer = told(&host, &address, question(WIRE_VERSION, NEXT)).await;
         assert!(matches!(answer, Message::Told(Ok(_))), "{answer:?}");

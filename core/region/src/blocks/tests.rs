@@ -138,7 +138,7 @@ fn take_over(state: &mut MemKv) -> u64 {
 /// A snapshot can preserve the file between the write and its commit, and no takeover follows there.
 #[test]
 fn a_file_reports_a_block_before_its_first_data_is_written() {
-    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    let mut state = with_hole(Level::BASE);
     assert_eq!(allocate(&mut state, 0, 9), BLOCK_BYTES);
     assert_eq!(commit(&mut state, &[(0, 5000)], None), 2 * BLOCK_BYTES);
     let blocks = inode::expect(&state, FILE).unwrap().blocks;
@@ -149,7 +149,7 @@ fn a_file_reports_a_block_before_its_first_data_is_written() {
 
 #[test]
 fn a_takeover_counts_the_unwritten_chunks_within_the_size() {
-    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    let mut state = with_hole(Level::BASE);
     assert_eq!(take_over(&mut state), 0, "a hole stays one");
     allocate(&mut state, 0, 3);
     allocate(&mut state, 14, 9);
@@ -161,7 +161,7 @@ fn a_takeover_counts_the_unwritten_chunks_within_the_size() {
 
 #[test]
 fn a_chunk_without_counted_blocks_may_hold_a_crashed_writers_data() {
-    let mut state = with_hole(Level::UNCOMMITTED_BLOCKS);
+    let mut state = with_hole(Level::BASE);
     allocate(&mut state, 0, 1);
     commit(&mut state, &[(0, 1)], None);
     assert_eq!(commit(&mut state, &[], Some((0, 4096))), BLOCK_BYTES);

@@ -76,7 +76,7 @@ fn enter_era(state: &mut MemKv, era: u64) {
 
 #[test]
 fn only_rewritten_bytes_are_readable() {
-    let mut state = region(Level::LOST_RANGES);
+    let mut state = region(Level(8));
     assert_eq!(write(&mut state, 5000, "x"), DONE);
     assert_eq!(read(&state, None, 5000..5001), Some("x".into()));
     for range in [0..1, 4999..5001, 5000..5002] {
@@ -115,7 +115,7 @@ fn only_rewritten_bytes_are_readable() {
 
 #[test]
 fn a_snapshot_keeps_its_lost_bytes_until_it_is_swept() {
-    let mut state = region(Level::LOST_RANGES);
+    let mut state = region(Level(8));
     enter_era(&mut state, 1);
     write(&mut state, 0, "a");
     enter_era(&mut state, 2);
@@ -139,12 +139,12 @@ fn a_snapshot_keeps_its_lost_bytes_until_it_is_swept() {
 
 #[test]
 fn the_guard_refuses_writes_until_level_8() {
-    let mut state = region(Level::ERASURE);
+    let mut state = region(Level(7));
     let (chunk, fence) = (CHUNK, GUARD_FENCE);
     apply(&mut state, &DataOp::RaiseFence { chunk, fence }, "");
     assert_eq!(write(&mut state, 1, "x"), Answer::Refused(Refusal::Fenced));
     assert_eq!(read(&state, None, 0..1), None);
-    record::raise_level(&mut state, Level::LOST_RANGES).unwrap();
+    record::raise_level(&mut state, Level(8)).unwrap();
     assert_eq!(write(&mut state, 1, "x"), DONE);
     assert_eq!(read(&state, None, 1..2), Some("x".into()));
     assert_eq!(read(&state, None, 0..2), None);
@@ -152,7 +152,7 @@ fn the_guard_refuses_writes_until_level_8() {
 
 #[test]
 fn scattered_bytes_cannot_grow_the_record_without_bound() {
-    let mut state = region(Level::LOST_RANGES);
+    let mut state = region(Level(8));
     let count = u32::try_from(RANGES_MAX).unwrap();
     assert!((0..count).all(|index| write(&mut state, 2 * index, "x") == DONE));
     let before = state.clone();

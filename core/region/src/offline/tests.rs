@@ -48,7 +48,7 @@ fn descriptors() -> [Descriptor; 4] {
 }
 
 fn repaired(regions: &[MemKv]) -> (Vec<MemKv>, Repairs) {
-    repaired_with(regions, &RepairContext::new(Level::LOST_RANGES))
+    repaired_with(regions, &RepairContext::new(Level(8)))
 }
 
 fn repaired_with(regions: &[MemKv], context: &RepairContext) -> (Vec<MemKv>, Repairs) {

@@ -26,15 +26,15 @@ fn a_region_keeps_the_highest_level_of_its_commands() {
     let apply = |state: &mut MemKv, level| crate::apply_at(state, level, &command, &Bytes::new());
     let mut state = MemKv::default();
     crate::bootstrap(&mut state, &descriptor, None).unwrap();
-    apply(&mut state, Level::RESILIENCE).unwrap();
+    apply(&mut state, Level(3)).unwrap();
     assert_eq!(
         state.get(&key::descriptor()).unwrap().unwrap(),
         DESCRIPTOR_V1
     );
 
-    apply(&mut state, Level::VOLUMES).unwrap();
+    apply(&mut state, Level(4)).unwrap();
     apply(&mut state, Level::FIRST).unwrap();
-    assert_eq!(crate::level(&state), Ok(Level::VOLUMES), "the level fell");
+    assert_eq!(crate::level(&state), Ok(Level(4)), "the level fell");
     assert!(apply(&mut state, Level(Levels::BUILD.newest.0 + 1)).is_err());
 
     // Recovery and splits both rewrite the descriptor.
@@ -49,6 +49,6 @@ fn a_region_keeps_the_highest_level_of_its_commands() {
     };
     let pieces = crate::split::apply(&mut state, &split).unwrap().unwrap();
     let child = RegionRecord::from_stored(&pieces.born[0].records[0].1).unwrap();
-    assert_eq!(child.level, Level::VOLUMES);
-    assert_eq!(crate::level(&state), Ok(Level::VOLUMES));
+    assert_eq!(child.level, Level(4));
+    assert_eq!(crate::level(&state), Ok(Level(4)));
 }

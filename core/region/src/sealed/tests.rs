@@ -30,7 +30,7 @@ fn name(file: u32) -> ChunkName {
 }
 
 fn run(seed: u64) -> World {
-    let (mut rng, mut world) = (SplitMix64::seed_from_u64(seed), World::new(Level::ERASURE));
+    let (mut rng, mut world) = (SplitMix64::seed_from_u64(seed), World::new(Level(7)));
     let mut below = |bound: u32| rng.next_u32() % bound;
     // Each of these may arrive late, twice or never.
     let (mut sent, mut first) = (Vec::<Entry>::new(), 1);
@@ -106,7 +106,7 @@ fn sealing_changes_no_read_and_leaks_no_shard() {
 
 /// Sealed chunks of 5,000 bytes.
 fn with_blocks(count: u32) -> World {
-    let mut world = World::new(Level::ERASURE);
+    let mut world = World::new(Level(7));
     for chunk in (0..count).map(name) {
         world.fill(chunk, &[(0, 5000)], 1);
         let [seal, ..] = world.begin_seal(chunk).unwrap();
@@ -190,12 +190,12 @@ fn a_takeover_fences_a_sealed_chunk_without_unsealing_it() {
 #[test]
 fn invalid_entries_change_nothing() {
     let chunk = name(0);
-    let answer = World::new(Level::SNAPSHOTS).propose(ErasureOp::MarkIdle {
+    let answer = World::new(Level(6)).propose(ErasureOp::MarkIdle {
         chunks: vec![chunk],
     });
     assert_eq!(answer, Answer::Data(Err(FsError::Unsupported)));
 
-    let mut world = World::new(Level::ERASURE);
+    let mut world = World::new(Level(7));
     world.fill(chunk, &[(0, 5000)], 1);
     let [seal, _, (unseal, _)] = world.begin_seal(chunk).unwrap();
     let (before, invalid) = (world.regions.clone(), Answer::Data(Err(FsError::Invalid)));
@@ -227,7 +227,7 @@ fn invalid_entries_change_nothing() {
 
 #[test]
 fn candidates_are_large_and_dense_and_lose_their_mark_when_written() {
-    let mut world = World::new(Level::ERASURE);
+    let mut world = World::new(Level(7));
     for (file, first, pages) in [(0, 0, 64), (1, 0, 63), (2, 100, 100)] {
         let write = DataOp::Write {
             chunk: name(file),

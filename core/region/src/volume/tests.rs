@@ -94,7 +94,7 @@ impl Regions {
                 epoch: Epoch(1),
             };
             region::bootstrap(&mut state, &descriptor, None).unwrap();
-            region::raise_level(&mut state, Level::VOLUMES).unwrap();
+            region::raise_level(&mut state, Level(4)).unwrap();
             (places, state)
         }));
         regions.create(SPLIT);

@@ -170,33 +170,6 @@ fn decoding_restores_every_variant_whatever_text_it_contains() {
 }
 
 #[test]
-fn a_refusal_is_split_into_its_reasons() {
-    // The only free text is the address in `LastWaypoint`. The released format is ambiguous if that contains the
-    // separator, or if two of them are adjacent.
-    let source = Source::any(&["w1", ":7790", ", ", "{node}"]);
-    let inputs = (source, vec(any::<Index>(), 1..5), any::<Index>());
-    check_property(300, inputs, |(mut source, picks, position)| {
-        let all = RefusalReason::every_variant(&mut source);
-        let mut reasons = Vec::from_iter(picks.iter().map(|pick| pick.get(&all).clone()));
-        reasons.dedup_by(|a, b| a == b && matches!(a, RefusalReason::LastWaypoint { .. }));
-        let unknown = RefusalReason::Other("a new reason; with advice".into());
-        reasons.insert(position.index(reasons.len() + 1), unknown);
-        let refusal = AdminRefusal(reasons);
-        assert_eq!(AdminRefusal::decode(&refusal.released_text()), refusal);
-    });
-    check_property(100, Source::hostile(), |source| {
-        for text in source.texts {
-            assert_eq!(AdminRefusal::decode(&text).released_text(), text);
-        }
-    });
-    let refusal = AdminRefusal::decode("n1 is the only node; --force does it all the same");
-    assert_eq!(
-        refusal.to_string(),
-        "n1 is the only node; use --force to proceed anyway"
-    );
-}
-
-#[test]
 fn a_similar_text_is_not_decoded_and_is_displayed_unchanged() {
     for text in [
         "",

@@ -19,9 +19,9 @@ fn a_command_keeps_version_1_below_level_4() {
     let mut logged = LoggedCommand::from_stored(COMMAND_V1).unwrap();
     assert_eq!(logged.level, Level::FIRST);
     assert_eq!(logged.command.body, CommandBody::Unleased { ino: Ino(9) });
-    logged.level = Level::RESILIENCE;
+    logged.level = Level(3);
     assert_eq!(logged.to_stored(), COMMAND_V1);
-    logged.level = Level::VOLUMES;
+    logged.level = Level(4);
     assert_eq!(logged.to_stored(), [&[2, 4], &COMMAND_V1[1..]].concat());
     assert_eq!(LoggedCommand::from_stored(&logged.to_stored()), Ok(logged));
 }
@@ -37,7 +37,7 @@ fn a_version_1_lock_record_is_upgraded() {
 #[test]
 fn a_chunk_keeps_version_1_until_it_has_a_stage() {
     let mut chunk = Chunk::from_stored(&[1, 9, 1]).unwrap();
-    assert_eq!(chunk.encode_at(Level::ERASURE), [1, 9, 1]);
+    assert_eq!(chunk.encode_at(Level(7)), [1, 9, 1]);
     chunk.stage = Stage::Sealed;
     assert_eq!(chunk.to_stored(), [2, 9, 1, 3]);
     assert_eq!(Chunk::from_stored(&[2, 9, 1, 3]), Ok(chunk));

@@ -33,7 +33,7 @@ struct Kept {
 
 impl Kept {
     fn new() -> Self {
-        let mut cluster = deferring(Level::BATCHES);
+        let mut cluster = deferring(Level::BASE);
         cluster.use_keeper();
         let dirs = ["a", "b"].map(|name| make(&mut cluster, ROOT, name, FileKind::Directory));
         cluster.split(&[dirs[0].place().max(dirs[1].place())]);

@@ -60,7 +60,7 @@ fn deferring(level: Level) -> Cluster {
 }
 
 fn start() -> (Cluster, Ino) {
-    let mut cluster = deferring(Level::BATCHES);
+    let mut cluster = deferring(Level::BASE);
     let top = make(&mut cluster, ROOT, "top", FileKind::Directory);
     let dir = make(&mut cluster, top, "work", FileKind::Directory);
     sync(&mut cluster, dir).unwrap();
@@ -418,7 +418,6 @@ fn an_exclusive_writer_keeps_its_locks_only_with_its_deferred_changes() {
         let (mut cluster, dir) = start();
         let settings = cluster.clients[0].volume_settings();
         cluster.clients[0].set_volume_settings(settings.with(Setting::Exclusive, true));
-        cluster.clients[0].set_level(Level(8));
         cluster.pass_millis(3000);
         let database = create(&mut cluster, dir, "database", OpenFlags::READ_WRITE);
         let lock = calls::set_lock(

@@ -12,8 +12,8 @@ use crate::calls::{self, attr};
 use crate::cluster::{Cluster, ROOT};
 
 /// A directory with `dirs` subdirectories of `files` files each. Nothing of it is cached.
-fn cold_tree(level: Level, dirs: usize, files: usize) -> (Cluster, Ino, Vec<Ino>) {
-    let mut cluster = deferring(level);
+fn cold_tree(dirs: usize, files: usize) -> (Cluster, Ino, Vec<Ino>) {
+    let mut cluster = deferring(Level::BASE);
     let top = make(&mut cluster, ROOT, "top", FileKind::Directory);
     let mut subdirs = Vec::new();
     for number in 0..dirs {
@@ -37,25 +37,20 @@ fn cold_tree(level: Level, dirs: usize, files: usize) -> (Cluster, Ino, Vec<Ino>
 #[test]
 fn a_cold_stat_of_many_files_needs_few_queries() {
     const FILES: usize = 1000;
-    let [before, after] = [Level::ERASURE, Level::LEASES_AHEAD].map(|level| {
-        let (mut cluster, _, dirs) = cold_tree(level, 1, FILES);
-        for number in 0..FILES {
-            assert_eq!(
-                attr(lookup(&mut cluster, 1, dirs[0], &format!("f{number}"))).size,
-                10
-            );
-        }
-        cluster.trace.queries()
-    });
-    assert!(
-        before >= FILES && after <= FILES / 20,
-        "{before} and {after} queries"
-    );
+    let (mut cluster, _, dirs) = cold_tree(1, FILES);
+    for number in 0..FILES {
+        assert_eq!(
+            attr(lookup(&mut cluster, 1, dirs[0], &format!("f{number}"))).size,
+            10
+        );
+    }
+    let queries = cluster.trace.queries();
+    assert!(queries <= FILES / 20, "{queries} queries");
 }
 
 #[test]
 fn a_few_lookups_prefetch_nothing() {
-    let (mut cluster, _, dirs) = cold_tree(Level::LEASES_AHEAD, 1, 20);
+    let (mut cluster, _, dirs) = cold_tree(1, 20);
     for name in ["f1", "f2", "f3"] {
         lookup(&mut cluster, 1, dirs[0], name).unwrap();
     }
@@ -70,7 +65,7 @@ fn a_few_lookups_prefetch_nothing() {
 /// Mount 1 prefetches a directory that it has changed itself, with a hard link to a file that mount 0 has changed.
 #[test]
 fn prefetched_entries_hide_no_queued_change() {
-    let (mut cluster, _, dirs) = cold_tree(Level::LEASES_AHEAD, 2, 20);
+    let (mut cluster, _, dirs) = cold_tree(2, 20);
     let (dir, linked) = (dirs[0], attr(lookup(&mut cluster, 0, dirs[1], "f0")).ino);
     cluster
         .call(Call::Link {
@@ -159,7 +154,7 @@ fn empty(cluster: &mut Cluster, dir: Ino) {
 #[test]
 fn removing_a_tree_waits_less_than_once_in_ten_files() {
     for (dirs, files) in [(200, 3), (30, 20), (1, 1000)] {
-        let (mut cluster, top, _) = cold_tree(Level::LEASES_AHEAD, dirs, files);
+        let (mut cluster, top, _) = cold_tree(dirs, files);
         empty(&mut cluster, top);
         let (waits, queries, limit) = (
             cluster.trace.waits,
@@ -180,41 +175,35 @@ fn removing_a_tree_waits_less_than_once_in_ten_files() {
 #[test]
 fn linking_a_tree_needs_few_entries_and_queries() {
     const DIRS: usize = 200;
-    let [before, after] = [Level::ERASURE, Level::LEASES_AHEAD].map(|level| {
-        let (mut cluster, top, _) = cold_tree(level, DIRS, 1);
-        let copy = make(&mut cluster, ROOT, "copy", FileKind::Directory);
-        let mut linked = Vec::new();
-        for source in list(&mut cluster, 0, top) {
-            let name = str::from_utf8(&source.name).unwrap();
-            let to_dir = make(&mut cluster, copy, name, FileKind::Directory);
-            for DirEntry { name, ino, .. } in list(&mut cluster, 0, source.ino) {
-                lookup(&mut cluster, 0, source.ino, "f0").unwrap();
-                cluster
-                    .call(Call::Link {
-                        ino,
-                        to_dir,
-                        to_name: name,
-                    })
-                    .unwrap();
-                linked.push(to_dir);
-            }
+    let (mut cluster, top, _) = cold_tree(DIRS, 1);
+    let copy = make(&mut cluster, ROOT, "copy", FileKind::Directory);
+    let mut linked = Vec::new();
+    for source in list(&mut cluster, 0, top) {
+        let name = str::from_utf8(&source.name).unwrap();
+        let to_dir = make(&mut cluster, copy, name, FileKind::Directory);
+        for DirEntry { name, ino, .. } in list(&mut cluster, 0, source.ino) {
+            lookup(&mut cluster, 0, source.ino, "f0").unwrap();
+            cluster
+                .call(Call::Link {
+                    ino,
+                    to_dir,
+                    to_name: name,
+                })
+                .unwrap();
+            linked.push(to_dir);
         }
-        sync(&mut cluster, top).unwrap();
-        let cost = (cluster.trace.entries.len(), cluster.trace.queries());
-        for dir in linked {
-            assert_eq!(attr(lookup(&mut cluster, 1, dir, "f0")).nlink, 2);
-        }
-        cost
-    });
-    assert!(
-        before.0.min(before.1) >= DIRS && after.0.max(after.1) <= DIRS / 5,
-        "{before:?} and {after:?}"
-    );
+    }
+    sync(&mut cluster, top).unwrap();
+    let cost = (cluster.trace.entries.len(), cluster.trace.queries());
+    for dir in linked {
+        assert_eq!(attr(lookup(&mut cluster, 1, dir, "f0")).nlink, 2);
+    }
+    assert!(cost.0.max(cost.1) <= DIRS / 5, "{cost:?}");
 }
 
 #[test]
 fn only_a_walk_that_changes_directories_leases_ahead_and_it_recalls_nothing() {
-    let (mut cluster, top, _) = cold_tree(Level::LEASES_AHEAD, 40, 2);
+    let (mut cluster, top, _) = cold_tree(40, 2);
     let dirs = list(&mut cluster, 0, top);
     for dir in &dirs[30..] {
         list(&mut cluster, 1, dir.ino);

@@ -32,7 +32,7 @@ fn fill(cluster: &mut Cluster, dir: Ino, files: usize, sizes: &[usize]) {
 
 /// One directory of files, which the reader has listed.
 fn flat(files: usize, sizes: &[usize]) -> (Cluster, Vec<DirEntry>) {
-    let mut cluster = start(Level::BATCHES);
+    let mut cluster = start(Level::BASE);
     fill(&mut cluster, ROOT, files, sizes);
     cluster.pass(IDLE);
     let entries = list(&mut cluster, ROOT);
@@ -40,8 +40,8 @@ fn flat(files: usize, sizes: &[usize]) -> (Cluster, Vec<DirEntry>) {
 }
 
 /// Twenty directories of ten files each.
-fn tree(level: Level) -> Cluster {
-    let mut cluster = start(level);
+fn tree() -> Cluster {
+    let mut cluster = start(Level::BASE);
     for number in 0..20 {
         let make = Call::Make {
             dir: ROOT,
@@ -138,20 +138,15 @@ fn prefetched_files_share_a_position_and_come_from_the_local_follower() {
 
 #[test]
 fn a_tree_walk_waits_for_few_round_trips() {
-    let [before, after] = [Level::VOLUMES, Level::BATCHES].map(|level| {
-        let mut cluster = tree(level);
-        let entries = list(&mut cluster, ROOT);
-        grep(&mut cluster, ROOT, &entries)
-    });
-    assert!(
-        before >= 320 && after <= 30,
-        "{before} and {after} round trips"
-    );
+    let mut cluster = tree();
+    let entries = list(&mut cluster, ROOT);
+    let round_trips = grep(&mut cluster, ROOT, &entries);
+    assert!(round_trips <= 30, "{round_trips} round trips");
 }
 
 #[test]
 fn a_walk_that_opens_no_file_prefetches_only_listings_and_recalls_nobody() {
-    let mut cluster = tree(Level::BATCHES);
+    let mut cluster = tree();
     let dirs = list(&mut cluster, ROOT);
     let leased = create(&mut cluster, dirs[19].ino, "new", b"x");
     cluster.trace.recalls.clear();

@@ -12,8 +12,8 @@ use crate::calls;
 use crate::cluster::{Cluster, FOLLOWER, Follower, LEADER, ROOT};
 
 /// The reader has read a file once.
-fn after_first_read(level: Level) -> (Cluster, Descriptor) {
-    let mut cluster = start(level);
+fn after_first_read() -> (Cluster, Descriptor) {
+    let mut cluster = start(Level::BASE);
     cluster.clients[READER].set_local_nodes(vec![FOLLOWER]);
     let ino = create(&mut cluster, ROOT, "f", &[b'a'; 9000]);
     let file = open(&mut cluster, READER, ino, true);
@@ -41,7 +41,7 @@ pub(super) fn sent_reads(cluster: &mut Cluster) -> [usize; 2] {
 
 #[test]
 fn only_the_first_read_under_a_lease_leaves_the_machine() {
-    let (mut cluster, file) = after_first_read(Level::BATCHES);
+    let (mut cluster, file) = after_first_read();
     assert_eq!(reads(&mut cluster, file, 50, "a"), [0, 50]);
     write(&mut cluster, file, b"b");
     assert_eq!(
@@ -56,15 +56,9 @@ fn only_the_first_read_under_a_lease_leaves_the_machine() {
 }
 
 #[test]
-fn older_levels_read_from_the_leader() {
-    let (mut cluster, file) = after_first_read(Level::VOLUMES);
-    assert_eq!(reads(&mut cluster, file, 5, "a"), [5, 0]);
-}
-
-#[test]
 fn a_follower_that_lacks_a_write_refuses_and_is_rarely_retried() {
     for mount in [READER, WRITER] {
-        let (mut cluster, file) = after_first_read(Level::BATCHES);
+        let (mut cluster, file) = after_first_read();
         cluster.stall_follower();
         let written = open(&mut cluster, mount, file.1.0, true);
         write(&mut cluster, written, b"b");
@@ -83,7 +77,7 @@ fn a_failed_local_node_costs_at_most_one_timeout() {
         (Follower::Hung, 1, CLIENT_RETRY),
         (Follower::Down, 6, Duration::ZERO),
     ] {
-        let (mut cluster, file) = after_first_read(Level::BATCHES);
+        let (mut cluster, file) = after_first_read();
         cluster.faults.follower = follower;
         let start = cluster.now.mono;
         assert_eq!(reads(&mut cluster, file, 1000, "a"), [1000, tries]);
@@ -95,7 +89,7 @@ fn a_failed_local_node_costs_at_most_one_timeout() {
 #[test]
 fn a_read_that_hangs_at_the_leader_is_repeated_at_a_current_follower() {
     for lags in [false, true] {
-        let mut cluster = start(Level(9));
+        let mut cluster = start(Level::BASE);
         let ino = create(&mut cluster, ROOT, "f", &[b'a'; 9000]);
         if lags {
             cluster.stall_follower();
@@ -141,7 +135,7 @@ fn byte_at(cluster: &mut Cluster, (mount, file): Descriptor, offset: u64) -> u8 
 
 #[test]
 fn reads_between_commits_stay_on_a_follower_that_is_one_commit_behind() {
-    let (mut cluster, file) = after_first_read(Level(9));
+    let (mut cluster, file) = after_first_read();
     for round in 0..100 {
         cluster.stall_follower();
         commit(&mut cluster, file, &[5000 + round * 2]);
@@ -159,7 +153,7 @@ fn exactly_the_written_bytes_are_read_from_the_leader() {
         &[10, 8000, CHUNK_BYTES + 20],
         &[CHUNK_BYTES - 1],
     ] {
-        let (mut cluster, file) = after_first_read(Level(9));
+        let (mut cluster, file) = after_first_read();
         write(&mut cluster, file, &vec![b'a'; (1 << 20) + 100]);
         cluster.stall_follower();
         commit(&mut cluster, file, offsets);
@@ -174,7 +168,7 @@ fn exactly_the_written_bytes_are_read_from_the_leader() {
 
 #[test]
 fn a_write_stays_visible_after_many_later_ones() {
-    let (mut cluster, file) = after_first_read(Level(9));
+    let (mut cluster, file) = after_first_read();
     cluster.stall_follower();
     commit(&mut cluster, file, &[0]);
     for _ in 0..100 {
@@ -185,7 +179,7 @@ fn a_write_stays_visible_after_many_later_ones() {
 
 #[test]
 fn one_position_serves_all_leases_that_were_granted_before_it() {
-    let (mut cluster, _) = after_first_read(Level(9));
+    let (mut cluster, _) = after_first_read();
     let files = ["g", "h", "i"].map(|name| {
         let ino = create(&mut cluster, ROOT, name, &[b'a'; 9000]);
         let file = open(&mut cluster, READER, ino, false);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_client::port::Input;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CALL_DEADLINE, SESSION_TERM, TIMES_BEHIND};
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::place::Ino;
@@ -99,40 +98,6 @@ fn a_predicted_sync_starts_write_back_early() {
     );
     assert_eq!(end(&mut net, id), Ok(Reply::Done));
     assert_eq!(net.chunk()[1000], 77);
-}
-
-/// P8, local reads: a leader that has served a read may skip the read index, until the next write or a new lease.
-#[test]
-fn a_write_or_a_new_lease_requires_a_new_read_index() {
-    let mut net = Cluster::new(Config {
-        level: Level(4),
-        ..Config::seeded(2, 7)
-    });
-    let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, &[1; 9000]);
-    sync(&mut net, 0, file.0);
-    let led = |net: &mut Cluster, client, handle| {
-        net.trace.sent.clear();
-        assert_eq!(read(net, client, (file.0, handle), 0, 9000).len(), 9000);
-        let reads = net.trace.requests().filter_map(|it| match it {
-            RequestBody::DataQuery(query) => {
-                Some(matches!(query, DataQuery::Read { led: Some(_), .. }))
-            }
-            _ => None,
-        });
-        Vec::from_iter(reads)
-    };
-    assert_eq!(led(&mut net, 0, file.1), [false]);
-    assert_eq!(led(&mut net, 0, file.1), [true]);
-    write(&mut net, 0, file, 0, b"new");
-    sync(&mut net, 0, file.0);
-    assert_eq!(led(&mut net, 0, file.1), [false], "written since");
-    assert_eq!(led(&mut net, 0, file.1), [true]);
-    let other = open(&mut net, 1, file.0, BOTH).1;
-    assert_eq!(led(&mut net, 1, other), [false], "another mount");
-    write(&mut net, 1, (file.0, other), 0, b"theirs");
-    sync(&mut net, 1, file.0);
-    assert_eq!(led(&mut net, 0, file.1), [false], "another lease");
 }
 
 #[test]

@@ -1,11 +1,10 @@
-//! Below level 10, the writer of an exclusive volume keeps its locks when its session ends (P21).
+//! The writer of an exclusive volume keeps its locks when its session ends (P21).
 
 use std::time::Duration;
 
 use polyfs_client::port::Output;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{SESSION_RENEWAL, SESSION_TERM, SLOTS_PER_SESSION};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Reply};
@@ -28,10 +27,7 @@ fn set_exclusive(net: &mut Cluster, is_on: bool) {
 
 /// The first mount is the writer. Its owner `A` has locked byte 0 of a synced file, and `B` byte 2.
 fn locked_file(seed: u64) -> (Cluster, File) {
-    let mut net = Cluster::new(Config {
-        level: Level(8),
-        ..Config::seeded(2, seed)
-    });
+    let mut net = Cluster::new(Config::seeded(2, seed));
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"saved");
     sync(&mut net, 0, file.0);
@@ -136,16 +132,6 @@ fn a_conflicting_lock_revokes_the_file_before_any_write() {
     assert_eq!(end(&mut net, fsync), Err(FsError::Io));
     assert_revoked(&mut net, file);
     assert!(locked_bytes(&net, file.0).is_empty());
-}
-
-#[test]
-fn a_volume_that_became_shared_loses_its_locks() {
-    let (mut net, file) = locked_file(4);
-    write(&mut net, 0, file, 0, b"dirty");
-    expire_session(&mut net);
-    set_exclusive(&mut net, false);
-    net.pass(SESSION_TERM);
-    assert_revoked(&mut net, file);
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn two_regions() -> Cluster {
     let mut cluster = Cluster::new(Config {
         mounts: 0,
         response_latency: MILLISECOND,
-        ..Config::two_mounts(Level::ERASURE)
+        ..Config::two_mounts(Level::BASE)
     });
     split(&mut cluster, Place(Places::ALL.end / 2));
     cluster.mount(None);

@@ -89,6 +89,6 @@ fn a_lock_that_was_taken_and_released_fences_whatever_else_changed() {
 #[test]
 fn level_10_cannot_tell_a_change_from_a_taken_lock() {
     for step in [rotate, append, take_and_release] {
-        assert!(is_fenced(Level::COURTESY, &[step], false));
+        assert!(is_fenced(Level::BASE, &[step], false));
     }
 }

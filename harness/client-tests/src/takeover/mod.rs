@@ -95,7 +95,7 @@ struct Bed {
 
 impl Bed {
     fn new() -> Self {
-        Self::with(Config::two_mounts(Level::COURTESY))
+        Self::with(Config::two_mounts(Level::BASE))
     }
 
     fn with(config: Config) -> Self {

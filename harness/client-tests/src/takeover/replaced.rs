@@ -182,7 +182,7 @@ fn a_bulk_copy_does_not_displace_an_idle_databases_files() {
 fn a_container_is_fenced_on_request_even_if_it_wrote_nothing() {
     let mut bed = Bed::with(Config {
         settings: VolumeSettings::default().with(Setting::DeferredMetadata, true),
-        ..Config::two_mounts(Level::COURTESY)
+        ..Config::two_mounts(Level::BASE)
     });
     let dir = bed.mkdir("work");
     bed.cluster.call_on(OTHER, fsync(dir, None)).unwrap();

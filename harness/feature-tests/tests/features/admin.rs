@@ -274,8 +274,7 @@ impl Admin {
 
     pub(super) async fn space(&self) -> SpaceStatus {
         let read = |access, ()| async move { volume::space::status(&access).await };
-        let status = self.retry("status", (), read).await;
-        status.expect("the cluster has the newest level")
+        self.retry("status", (), read).await
     }
 
     pub(super) async fn remove_volume(&self, name: &str) {

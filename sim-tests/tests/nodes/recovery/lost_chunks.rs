@@ -115,7 +115,7 @@ async fn findings(cluster: &Cluster) -> Vec<&'static str> {
 #[test]
 fn lost_bytes_fail_until_each_is_overwritten_or_truncated() {
     once(async || {
-        let mut cluster = recovered(Level::LOST_RANGES).await;
+        let mut cluster = recovered(Level::BASE).await;
         let file = File::open(&cluster).await;
         file.write(SIZE, b"x").await.unwrap();
         assert_eq!(file.read(SIZE, 1).await, Ok(Reply::Data("x".into())));
@@ -227,24 +227,8 @@ fn a_punched_preallocated_chunk_survives_a_recovery() {
 #[test]
 fn an_overwrite_in_place_repairs_a_file() {
     once(async || {
-        let cluster = recovered(Level::LOST_RANGES).await;
+        let cluster = recovered(Level::BASE).await;
         let (file, content) = (File::open(&cluster).await, vec![1; SIZE as usize]);
-        file.write(0, &content).await.unwrap();
-        assert_eq!(file.read(0, SIZE).await, Ok(Reply::Data(content.into())));
-        assert_eq!(findings(&cluster).await, [""; 0]);
-    });
-}
-
-#[test]
-fn below_level_8_a_lost_chunk_refuses_writes_until_it_is_truncated() {
-    once(async || {
-        let cluster = recovered(Level::ERASURE).await;
-        let file = File::open(&cluster).await;
-        assert_eq!(file.write(SIZE, b"x").await, Err(FsError::Io));
-        assert_eq!(file.read(0, SIZE).await, Err(FsError::Io));
-        assert_eq!(findings(&cluster).await, ["chunk-missing"]);
-        let (file, content) = (File::open(&cluster).await, vec![1; SIZE as usize]);
-        file.truncate(0).await;
         file.write(0, &content).await.unwrap();
         assert_eq!(file.read(0, SIZE).await, Ok(Reply::Data(content.into())));
         assert_eq!(findings(&cluster).await, [""; 0]);

@@ -12,7 +12,6 @@ use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::finding::Finding;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::ErasureStatus;
@@ -74,25 +73,14 @@ async fn findings(cluster: &Cluster) -> Vec<&'static str> {
 }
 
 #[test]
-fn small_and_old_clusters_refuse_erasure_coding() {
+fn a_small_cluster_refuses_erasure_coding() {
     once(async || {
-        for (newest, error) in [
-            (Level::ERASURE, ErasureError::TooFewNodes(1)),
-            (Level::SNAPSHOTS, ErasureError::Unsupported),
-        ] {
-            let cluster = Cluster::bootstrap_with_levels(
-                1,
-                Levels {
-                    newest,
-                    ..Levels::BUILD
-                },
-            )
-            .await;
-            let access = access(&cluster);
-            assert_eq!(erasure::set(&access, "default", AFTER).await, Err(error));
-            erasure::set(&access, "default", None).await.unwrap();
-            assert_eq!(erasure::status(&access).await, Ok(None));
-        }
+        let cluster = Cluster::bootstrap(1).await;
+        let access = access(&cluster);
+        let refused = erasure::set(&access, "default", AFTER).await;
+        assert_eq!(refused, Err(ErasureError::TooFewNodes(1)));
+        erasure::set(&access, "default", None).await.unwrap();
+        assert_eq!(erasure::status(&access).await, Ok(None));
     });
 }
 

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::codec;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::split::Split;
 use polyfs_schema::status::Vitals;
 
@@ -57,7 +56,7 @@ impl Pair {
         self.terms.insert(ReplicaId(id), 1);
     }
 
-    fn encode_for(&mut self, to: NodeId, level: Level) -> Message {
+    fn encode_for(&mut self, to: NodeId) -> Message {
         let mut heartbeat = Heartbeat {
             report: NodeReport {
                 node: NODE,
@@ -73,12 +72,12 @@ impl Pair {
             terms: Some(self.terms.clone()),
             ..HeartbeatExtras::default()
         };
-        self.encoder.encode(to, level, &mut heartbeat, &mut extras);
+        self.encoder.encode(to, &mut heartbeat, &mut extras);
         (heartbeat, extras)
     }
 
     fn encode(&mut self) -> Message {
-        self.encode_for(MASTER, Levels::BUILD.newest)
+        self.encode_for(MASTER)
     }
 
     /// Returns whether the master accepts it.
@@ -125,14 +124,12 @@ fn an_idle_node_sends_no_replica_and_stays_alive() {
 }
 
 #[test]
-fn another_master_and_an_older_cluster_get_complete_heartbeats() {
+fn another_master_gets_a_complete_heartbeat() {
     let mut pair = Pair::new(30);
-    for (to, level) in [(NodeId(3), Levels::BUILD.newest), (MASTER, Level(9))] {
-        pair.exchange();
-        let (heartbeat, extras) = pair.encode_for(to, level);
-        assert!(!extras.is_delta && heartbeat.report.replicas == pair.replicas);
-        assert_eq!(extras.sequence.is_some(), level > Level(9));
-    }
+    pair.exchange();
+    let (heartbeat, extras) = pair.encode_for(NodeId(3));
+    assert!(!extras.is_delta && heartbeat.report.replicas == pair.replicas);
+    assert!(extras.sequence.is_some());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::*;
 use crate::entry::Reply;
 use crate::state::{BootstrapNode, Piece};
 
-const OLD: Level = Level::FIRST;
+const OLD: Level = Level::BASE;
 const NEW: Level = Levels::BUILD.newest;
 
 struct Mixed {
@@ -25,7 +25,7 @@ struct Mixed {
 }
 
 impl Mixed {
-    /// The state as a release without feature levels wrote it.
+    /// The state of a release without feature levels, after its migration.
     fn new() -> Self {
         let first_node = BootstrapNode {
             store: StoreId(1),
@@ -43,6 +43,10 @@ impl Mixed {
             controller: Controller::new(Now::default()),
             now: Now::default(),
         };
+        let migration = crate::legacy::migration(&mixed.state);
+        mixed
+            .state
+            .apply(migration.expect("it is at the first level"));
         assert_eq!(mixed.state.level, OLD);
         mixed.start(2, 1);
         mixed.start(3, 1);
@@ -189,18 +193,15 @@ fn the_level_is_never_lowered() {
 fn an_old_mount_limits_the_level_and_is_named_until_it_unmounts() {
     let mut mixed = Mixed::new();
     let (session, new) = (mixed.open_session(), mixed.open_session());
-    mixed.renew(session, Level::SPLITS);
+    mixed.renew(session, OLD);
     mixed.renew(new, NEW);
-    let raise = mixed.raise_with_new_nodes();
-    mixed.state.apply(raise);
-    assert_eq!(mixed.state.level, Level::SPLITS);
     assert_eq!(mixed.with_new_nodes(), None);
     let level = mixed.controller.level_status(mixed.now.mono, &mixed.state);
     let text = mixed.controller.old_mounts(&mixed.state, &level);
     let text = text.expect("the status names the mount");
     assert!(
         text.released_text()
-            .ends_with(&format!(": session {session} from host-2")),
+            .ends_with(&format!(": session {session} from host-10")),
         "{text}"
     );
     mixed.state.apply(Entry::EndSession { session });

@@ -126,7 +126,6 @@ fn a_removed_unreachable_node_is_replaced_at_once_unless_it_is_needed() {
 fn a_node_that_is_marked_dead_is_replaced_at_once_and_may_return() {
     // The master group has five voters, so a replacement needs a sixth node.
     let (mut world, node) = (filled(3, 6, 4), NodeId(2));
-    world.state.level = polyfs_schema::level::Level::MARK_DEAD;
     assert_contains(world.order(Order::MarkDead { node }).err(), "is running");
     world.kill(2);
     for _ in 0..2 {

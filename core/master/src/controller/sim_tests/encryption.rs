@@ -205,7 +205,7 @@ fn no_plain_node_holds_a_replica_from_the_creation_to_the_end_of_the_purge() {
 #[test]
 fn status_names_the_plain_nodes_of_an_existing_cluster_until_the_metadata_has_left_them() {
     let mut world = cluster(4, 1);
-    world.state.level = Level::COPY_ONLY_NODES;
+    world.state.level = Level::BASE;
     let refusal = world.check(creation(encrypted()));
     assert!(matches!(
         refusal,
@@ -217,7 +217,7 @@ fn status_names_the_plain_nodes_of_an_existing_cluster_until_the_metadata_has_le
     ));
     let (_, pool) = world.create("vault", encrypted());
     for (level, verdict) in [
-        (Level::COPY_ONLY_NODES, Verdict::Ok),
+        (Level::BASE, Verdict::Ok),
         (Level::ENCRYPTED_METADATA, Verdict::Degraded),
     ] {
         world.run(40);
@@ -282,7 +282,7 @@ fn neither_a_new_volume_nor_an_upgrade_narrows_the_metadata() {
         let refusal = Err(PolicyError::NarrowMetadata { needed });
         assert_eq!(world.check(creation(single.clone())), refusal, "{machines}");
 
-        world.state.level = Level::COPY_ONLY_NODES;
+        world.state.level = Level::BASE;
         let (_, pool) = world.create("vault", single);
         world.raise(Level::ENCRYPTED_METADATA);
         world.run(200);

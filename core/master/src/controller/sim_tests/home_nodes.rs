@@ -1,7 +1,5 @@
 //! Nodes on slow uplinks, and nodes that are often away.
 
-use polyfs_schema::level::Level;
-
 use super::super::absences::{ABSENCE_KEPT, ABSENCE_MIN};
 use super::super::uplinks::RATE_KEPT;
 use super::super::*;
@@ -179,14 +177,4 @@ fn upgrades_restarts_and_failovers_are_not_absences() {
         world.run(30);
         assert!(world.state.absences.is_empty());
     }
-}
-
-#[test]
-fn no_absence_is_stored_below_level_7() {
-    let mut world = steady(6, 3);
-    world.state.level = Level::VOLUMES;
-    let (_, followers) = nodes_of(&world, GroupId::MASTER);
-    leave_often(&mut world, followers[0]);
-    assert_eq!(world.state.level, Level::VOLUMES);
-    assert!(world.state.absences.is_empty());
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::format;
 
-use polyfs_schema::level::Level;
 use polyfs_schema::pool::{Policy, Replicas};
 
 use super::super::health::Verdict;
@@ -92,13 +91,11 @@ fn copy_only_and_dead_machines_do_not_make_a_cluster_large() {
 }
 
 #[test]
-fn an_upgraded_cluster_grows_without_being_degraded() {
+fn a_cluster_that_becomes_large_grows_without_being_degraded() {
     let mut world = stable(1, 6);
-    (world.state.level, world.elastic.is_steady) = (Level::POOLS, true);
+    world.elastic.is_steady = true;
+    assert_eq!(voters(&world), [3; 2]);
     join(&mut world, 7);
-    world.run(100);
-    assert_eq!(voters(&world), [3; 2], "an earlier master would undo it");
-    world.state.level = Level::LARGE_CLUSTERS;
     for _ in 0..200 {
         world.run(1);
         let health = world.health();

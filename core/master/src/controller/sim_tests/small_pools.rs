@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::{format, println};
 
-use polyfs_schema::level::Level;
 use polyfs_schema::pool::{Policy, Replicas};
 
 use super::super::*;
@@ -72,27 +71,18 @@ fn resize(world: &mut World, pool: VolumeId, bytes: u64) {
 fn few_pairs_of_twelve_machines_stop_a_small_pool() {
     for zones in ["", "xxxxyyyyzzzz"] {
         let mut world = twelve_machines(zones);
-        // A cluster of an earlier release.
-        world.state.level = Level::POOLS;
         world.set("region_size", 16 * MIB);
         world.content(3).bytes = 48 * MIB;
         let small = [(); 6].map(|()| create(&mut world, Policy::default(), 12 * MIB));
         let large = create(&mut world, Policy::default(), 96 * MIB);
-        let mut count = |level| {
-            world.state.level = level;
-            converge(&mut world);
-            let small = small.map(|it| fatal_pairs(&world, Some(it)));
-            let [large, shared] = [Some(large), None].map(|it| fatal_pairs(&world, it));
-            let spread = world.unevenness();
-            println!(
-                "level {level}, zones '{zones}': of 66 pairs, {small:?} stop the small pools, {large} the large one and {shared} the shared regions; disks are {spread} % apart"
-            );
-            (small, large, spread)
-        };
-        let (before, ..) = count(Level::POOLS);
-        assert!(before.iter().any(|it| *it > 3), "no pool was spread");
-        let (after, large, spread) = count(Level::LARGE_CLUSTERS);
-        assert_eq!(after, [3; 6]);
+        converge(&mut world);
+        let small = small.map(|it| fatal_pairs(&world, Some(it)));
+        let [large, shared] = [Some(large), None].map(|it| fatal_pairs(&world, it));
+        let spread = world.unevenness();
+        println!(
+            "zones '{zones}': of 66 pairs, {small:?} stop the small pools, {large} the large one and {shared} the shared regions; disks are {spread} % apart"
+        );
+        assert_eq!(small, [3; 6]);
         assert!(large > 20 && spread <= 10, "{large} pairs, {spread} %");
     }
 }

@@ -5,7 +5,6 @@ use std::format;
 use std::string::{String, ToString};
 
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::pool::{Policy, Replicas};
 
@@ -304,8 +303,7 @@ impl World {
         };
         let enrolled = || BTreeSet::from_iter(self.state.enrolled_nodes(None));
         let region = self.state.groups.get(&group).and_then(|it| it.region);
-        self.state.level >= Level::LARGE_CLUSTERS
-            && matches!(region, Some((Space::Meta, _)))
+        matches!(region, Some((Space::Meta, _)))
             && (self.state.settings.get("replicas")).is_none_or(|it| it == "default")
             && (machines(&enrolled() & usable) >= 7
                 || machines(enrolled()) >= 6 && self.voters(group).len() >= 5)

@@ -3,7 +3,6 @@
 use alloc::vec;
 
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Salt;
 use polyfs_schema::pool::POOLS_MAX;
 use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry, VolumeEra};
@@ -153,8 +152,7 @@ fn only_the_last_reservation_becomes_a_region() {
 
 #[test]
 fn only_an_implied_policy_falls_back_to_the_shared_regions() {
-    let (mut old, mut full, mut id) = (bootstrapped(), bootstrapped(), VolumeId::DEFAULT);
-    old.level = Level(8);
+    let (mut full, mut id) = (bootstrapped(), VolumeId::DEFAULT);
     for _ in 0..POOLS_MAX {
         id = id.next(true).unwrap();
         let (policy, phase) = (LOCAL, PoolPhase::New);
@@ -172,7 +170,7 @@ fn only_an_implied_policy_falls_back_to_the_shared_regions() {
         submit(&mut bootstrapped(), explicit(), false),
         Err(VolumeError::Policy(_))
     ));
-    for (mut state, can_place) in [(old, true), (full, true), (bootstrapped(), false)] {
+    for (mut state, can_place) in [(full, true), (bootstrapped(), false)] {
         let id = submit(&mut state, exclusive("db", None), can_place).unwrap();
         let refused = change(&mut state, id, VolumeChange::SetPolicy(LOCAL));
         assert_eq!(

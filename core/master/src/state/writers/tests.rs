@@ -248,15 +248,9 @@ fn a_restored_volume_stays_exclusive_and_refuses_the_replaced_ones_writer() {
 }
 
 #[test]
-fn the_setting_needs_level_8() {
+fn a_log_from_below_level_8_is_replayed_without_the_setting() {
     let state = &mut bootstrapped();
-    let level = |is_on| VolumeRequest::Propose(configure(state, is_on)).level();
-    assert_eq!(
-        (level(true), level(false)),
-        (Level::EXCLUSIVE_VOLUMES, Level::BATCHES)
-    );
-    // A replica of the previous release stores the bit and ignores it, so this one must too.
-    state.level = Level::ERASURE;
+    state.level = Level(7);
     set_exclusive(state, true).unwrap();
     open_plain(state, false).unwrap();
     open_plain(state, false).unwrap();
@@ -281,8 +275,6 @@ fn only_the_sole_session_of_a_volume_is_retainable() {
     assert_eq!(retained(state, &[VOLUME]), []);
     set_exclusive(state, false).unwrap();
     assert_eq!(retained(state, &[]), [(writer, 120)]);
-    state.level = Level::POOLS;
-    assert_eq!(retained(state, &[]), []);
 }
 
 #[test]

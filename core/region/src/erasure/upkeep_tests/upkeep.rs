@@ -50,7 +50,7 @@ impl Upkeep {
     /// Chunks that become cold in 10 s.
     pub(super) fn new(nodes: u64) -> Self {
         let mut upkeep = Self {
-            world: World::new(Level::ERASURE),
+            world: World::new(Level::BASE),
             content: vec![7; LENGTH].into(),
             ..Self::default()
         };

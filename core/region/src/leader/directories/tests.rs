@@ -80,7 +80,7 @@ impl Region {
             };
             region::bootstrap(&mut state, &descriptor, Some(&root)).unwrap();
         }
-        region::raise_level(&mut state, Level::BATCHES).unwrap();
+        region::raise_level(&mut state, Level::BASE).unwrap();
         Self {
             leader: lead(&state, 1, now),
             state,
@@ -494,14 +494,6 @@ fn a_lease_is_announced_only_after_views_of_its_files_are_gone() {
     assert_eq!(*names, Some(vec![(b"a".to_vec(), file(ino))]));
 }
 
-/// A region that supports leases ahead.
-fn at_level_8() -> Region {
-    let mut region = Region::new();
-    region::raise_level(&mut region.state, Level::LEASES_AHEAD).unwrap();
-    region.leader = lead(&region.state, 1, region.now);
-    region
-}
-
 fn acquire_ahead(dirs: &[Ino]) -> RequestBody {
     let (dirs, grant) = (dirs.into(), 9);
     deferred(DeferredOp::AcquireAhead { dirs, grant })
@@ -512,7 +504,7 @@ fn a_new_leader_announces_no_lease_while_earlier_views_may_be_in_use() {
     let single = deferred(DeferredOp::Acquire { dir: DIR, grant: 9 });
     for request in [single, acquire_ahead(&[OUTSIDE, DIR])] {
         for is_retry in [false, true] {
-            let mut region = at_level_8();
+            let mut region = Region::new();
             if is_retry {
                 region.call(HOLDER, request.clone()).unwrap();
                 region.sequence -= 1;
@@ -531,7 +523,7 @@ fn a_new_leader_announces_no_lease_while_earlier_views_may_be_in_use() {
 
 #[test]
 fn leases_ahead_stay_in_the_volume_of_a_skipped_first_directory() {
-    let mut region = at_level_8();
+    let mut region = Region::new();
     region.call(OTHER, acquire_ahead(&[OUTSIDE])).unwrap();
     assert_eq!(
         region.call(HOLDER, acquire_ahead(&[OUTSIDE, FOREIGN])),

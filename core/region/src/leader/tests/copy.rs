@@ -93,7 +93,7 @@ fn the_first_outcome_of_a_copy_is_final() {
         (Some("old"), DONE),
         (None, Answer::Data(Err(FsError::Stale))),
     ] {
-        let mut region = Destination::new(Level::BATCHES);
+        let mut region = Destination::new(Level::BASE);
         assert_eq!((region.request(1, 0), region.request(1, 0)), (None, None));
         assert_eq!(region.source_is(first), outcome);
         assert_eq!(
@@ -108,7 +108,7 @@ fn the_first_outcome_of_a_copy_is_final() {
 
 #[test]
 fn a_fenced_copy_changes_nothing() {
-    let mut region = Destination::new(Level::BATCHES);
+    let mut region = Destination::new(Level::BASE);
     region.request(1, 2);
     region.request(2, 1);
     assert_eq!(region.source_is(Some("new")), DONE);
@@ -120,12 +120,10 @@ fn a_fenced_copy_changes_nothing() {
 }
 
 #[test]
-fn copies_wait_for_the_level_and_for_memory() {
-    for (level, accepted) in [(Level::VOLUMES, 0), (Level::BATCHES, 48)] {
-        let mut region = Destination::new(level);
-        assert!((0..accepted).all(|_| region.request(1, 0).is_none()));
-        assert_eq!(region.request(1, 0), Some(Answer::Refused(Refusal::Busy)));
-    }
+fn copies_wait_for_memory() {
+    let mut region = Destination::new(Level::BASE);
+    assert!((0..48).all(|_| region.request(1, 0).is_none()));
+    assert_eq!(region.request(1, 0), Some(Answer::Refused(Refusal::Busy)));
 }
 
 #[test]
@@ -138,7 +136,7 @@ fn a_token_needs_both_chunks_and_write_access() {
         (OWN, OWN, true, Some(FsError::ReadOnly)),
     ] {
         let (mut region, rights) = (
-            Destination::new(Level::BATCHES),
+            Destination::new(Level::BASE),
             Rights {
                 volume: OWN,
                 read_only,
@@ -178,7 +176,7 @@ fn a_clone_retries_an_unreachable_origin_but_not_a_lost_one() {
         (None, Answer::Refused(Refusal::Busy)),
         (Some(""), Answer::Data(Err(FsError::Io))),
     ] {
-        let mut region = Destination::new(Level::LOST_RANGES);
+        let mut region = Destination::new(Level::BASE);
         let unshare = DataOp::Unshare {
             chunk: chunk(OWN, 0),
             fence: Fence(0),
@@ -190,23 +188,5 @@ fn a_clone_retries_an_unreachable_origin_but_not_a_lost_one() {
             (region.source_is(source), region.content()),
             (outcome, None)
         );
-    }
-}
-
-#[test]
-fn a_placeholder_takes_writes_only_from_level_8() {
-    for (level, outcome) in [
-        (Level::ERASURE, Answer::Data(Err(FsError::Io))),
-        (Level::LOST_RANGES, DONE),
-    ] {
-        let write = DataOp::Write {
-            chunk: ChunkName {
-                version: crate::lost::CHANGE_NUMBERS.start,
-                ..chunk(OWN, 0)
-            },
-            fence: Fence(0),
-            offset: 0,
-        };
-        assert_eq!(Destination::new(level).operation(write, "x"), Some(outcome));
     }
 }

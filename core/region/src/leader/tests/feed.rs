@@ -44,7 +44,7 @@ struct Watched {
 impl Watched {
     fn new() -> Self {
         let mut state = bootstrapped(Space::Meta, Places::ALL);
-        crate::raise_level(&mut state, Level::SNAPSHOTS).unwrap();
+        crate::raise_level(&mut state, Level::BASE).unwrap();
         inode::put(
             &mut state,
             FILE,
@@ -269,7 +269,6 @@ fn a_busy_file_takes_one_record() {
 #[test]
 fn an_abandoned_mark_keeps_the_record_that_names_the_writer() {
     let mut region = Watched::started();
-    crate::raise_level(&mut region.state, Level::NOTIFICATIONS).unwrap();
     region.open_and_release();
     let now = region.now.wall;
     log::append_by(&mut region.state, VOLUME, now, &REPORTED[0], WRITER).unwrap();
@@ -364,7 +363,6 @@ fn pages_list_each_entry_of_the_volume_once() {
 #[test]
 fn a_log_outlasts_a_wrong_clock_and_then_expires_in_time() {
     let mut region = Watched::started();
-    crate::raise_level(&mut region.state, Level::CLOCK_CORRECTION).unwrap();
     let chmod = |region: &mut Watched, mode| {
         let set = polyfs_schema::attr::SetAttr {
             mode: Some(mode),

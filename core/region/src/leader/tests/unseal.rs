@@ -3,7 +3,6 @@
 use polyfs_schema::erasure::{ErasureOp, ErasureReply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::kv::KvRead as _;
-use polyfs_schema::level::Level;
 
 use super::*;
 use crate::leader::unseal::UNSEALS_MAX;
@@ -26,7 +25,6 @@ impl Region {
     fn with_blocks(count: u8) -> Self {
         let state = data_region();
         let mut region = Self(lead(&state), state);
-        region.0.set_level(Level::ERASURE);
         for number in 0..count {
             region.write(None, number, 0, BLOCK);
             region.seal(number);
@@ -195,8 +193,6 @@ fn a_write_to_several_chunks_is_declined_while_one_is_sealed() {
         };
         region.give(Input::request(Asker(1), None, request, "xr".into()))
     };
-    assert_eq!(scatter(&mut region), [BUSY], "it needs level 9");
-    region.0.set_level(Level::SCATTERED_WRITES);
     let declined = Answer::Refused(Refusal::Changed);
     assert_eq!(
         scatter(&mut region),
@@ -219,17 +215,4 @@ fn unseals_are_bounded() {
     assert_eq!(region.write(Some(limit), limit, 0, "h"), [BUSY]);
     assert_eq!(region.block_is(Some(BLOCK)), [DONE]);
     assert_eq!(region.write(Some(limit), limit, 0, "h"), []);
-}
-
-#[test]
-fn no_erasure_entry_is_logged_below_its_level() {
-    let state = data_region();
-    let mut region = Region(lead(&state), state);
-    region.0.set_level(Level::SNAPSHOTS);
-    assert_eq!(
-        region.commit(ErasureOp::MarkIdle {
-            chunks: vec![chunk(0)]
-        }),
-        [BUSY]
-    );
 }

@@ -47,7 +47,7 @@ fn with_clone() -> Vec<MemKv> {
 
 /// The volume has had snapshot 0, and no region knows.
 fn after_snapshot() -> RepairContext {
-    let mut context = RepairContext::new(Level::LOST_RANGES);
+    let mut context = RepairContext::new(Level(8));
     let known = RegionEra {
         era: Era(1),
         ..RegionEra::default()
@@ -113,7 +113,7 @@ fn a_missing_chunk_gets_a_new_placeholder_in_each_recovery() {
         "an append would hide the loss"
     );
     assert!(written && repairs.incomplete.len() == 1);
-    region::raise_level(&mut after[DATA], Level::LOST_RANGES).unwrap();
+    region::raise_level(&mut after[DATA], Level(8)).unwrap();
     write(&mut after[DATA], first, "x");
     let (mut again, repairs) = repaired(&after);
     assert_eq!((mapped(&again[0]).0, repairs.incomplete.len()), (first, 1));
@@ -127,7 +127,7 @@ fn a_missing_chunk_gets_a_new_placeholder_in_each_recovery() {
 
 #[test]
 fn below_level_8_a_fence_guards_the_placeholder_and_is_never_issued() {
-    let context = RepairContext::new(Level::ERASURE);
+    let context = RepairContext::new(Level(7));
     let (once, _) = repaired_with(&with_file(2, true), &context);
     let (mut twice, repairs) = repaired_with(&once, &context);
     assert_eq!((repairs.incomplete.len(), repairs.freed_chunks), (1, 0));

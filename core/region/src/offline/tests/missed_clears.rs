@@ -22,7 +22,7 @@ impl File {
     fn new() -> Self {
         let mut regions = empty();
         run(&mut regions, &make(ROOT, FILE, FileKind::Regular));
-        region::raise_level(&mut regions[DATA], Level::TAIL_CLEARS).unwrap();
+        region::raise_level(&mut regions[DATA], Level(8)).unwrap();
         let chunk = ChunkName {
             ino: FILE,
             version: 0,
@@ -255,7 +255,7 @@ fn serials_still_rise_after_the_metadata_went_back() {
 #[test]
 fn a_rewritten_placeholder_loses_its_truncated_tail_too() {
     let mut file = File::new().recovered(&(DATA, MemKv::default()));
-    region::raise_level(&mut file.regions[DATA], Level::TAIL_CLEARS).unwrap();
+    region::raise_level(&mut file.regions[DATA], Level(8)).unwrap();
     file.map_chunk();
     file.write(0..20_000);
     let lagging = file.copy(DATA);

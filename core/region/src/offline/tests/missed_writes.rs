@@ -59,14 +59,14 @@ fn with_file(size: u64, filled: Range<u64>, modified: u64) -> Vec<MemKv> {
     (file.mtime, file.ctime) = (time(modified), time(modified));
     inode::put(home, CHUNK.ino, &file).unwrap();
     runs::rewrite(home, CHUNK.ino, 0, 1, |_| Some((CHUNK.version, true))).unwrap();
-    region::raise_level(&mut regions[DATA], Level::LOST_RANGES).unwrap();
+    region::raise_level(&mut regions[DATA], Level(8)).unwrap();
     write(&mut regions[DATA], 0..5000);
     clock::stamp(&mut regions[DATA], time(LAST)).unwrap();
     regions
 }
 
 fn without_quorum(is_behind: bool) -> RepairContext {
-    let mut context = RepairContext::new(Level::LOST_RANGES);
+    let mut context = RepairContext::new(Level(8));
     let survivor = DataSurvivor {
         is_behind,
         node_time: None,
@@ -149,7 +149,7 @@ fn a_file_with_an_open_tail_is_named_unless_its_data_has_a_quorum() {
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], false));
     open_a_tail(&mut regions[0]);
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], true));
-    let with_quorum = RepairContext::new(Level::LOST_RANGES);
+    let with_quorum = RepairContext::new(Level(8));
     assert_eq!(outcome(&regions, &with_quorum), (vec![], false));
 }
 
@@ -172,10 +172,10 @@ fn holes_preallocated_blocks_and_real_zeros_stay_readable() {
 #[test]
 fn a_quorum_clears_a_file_and_level_7_only_names_it() {
     let regions = with_file(20_000, 5000..20_000, LAST + 5);
-    let with_quorum = RepairContext::new(Level::LOST_RANGES);
+    let with_quorum = RepairContext::new(Level(8));
     assert_eq!(outcome(&regions, &with_quorum), (vec![], false));
     let mut old = without_quorum(true);
-    old.level = Level::ERASURE;
+    old.level = Level(7);
     assert_eq!(outcome(&regions, &old), (vec![], true));
 }
 

@@ -1,6 +1,6 @@
 //! A rolling upgrade from a release, under load through an old and a new mount.
 //!
-//! This file uses only what every release has. [`volumes`] adds the features of the later ones.
+//! This file uses only the default volume. [`volumes`] adds the other features.
 
 mod traffic;
 mod volumes;

@@ -1,4 +1,4 @@
-//! A rolling upgrade from a release of level 7 or later, with its volumes, snapshots, clones, tokens and sealed blocks in use.
+//! A rolling upgrade from a release, with its volumes, snapshots, clones, tokens and sealed blocks in use.
 //!
 //! Each volume has a twin on the local disk, which gets the same changes and is the expected content.
 
@@ -32,8 +32,6 @@ pub(crate) const VOLUMES: TestCase = TestCase {
 /// The smallest cluster that seals.
 const NODES: usize = 4;
 const LIMIT: Duration = Duration::from_secs(180);
-/// The feature level that exclusive volumes need.
-const EXCLUSIVE_LEVEL: u16 = 8;
 const CHUNK: u64 = 1 << 20;
 /// The length of the file `data/large` in each volume.
 const LARGE_CHUNKS: u64 = 3;
@@ -264,11 +262,7 @@ impl<'a> Upgrade<'a> {
     fn expect_old_level(&self, holder: &str) -> Result<()> {
         let is_old = |status: &Status| status.level() == Some(self.old_level);
         let what = format!("the level is held back by {holder}");
-        self.cluster.stays(&what, is_old)?;
-        if self.old_level >= EXCLUSIVE_LEVEL {
-            return Ok(());
-        }
-        self.expect_refusal(&["volume", "create", "db", "--exclusive"], "level")
+        self.cluster.stays(&what, is_old)
     }
 
     /// Restarts a node with the cluster's current binary.

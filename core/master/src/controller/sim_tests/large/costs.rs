@@ -8,7 +8,6 @@ use polyfs_schema::codec;
 use polyfs_schema::heartbeat::Heartbeat;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::large_map;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::FRAME_PAYLOAD_BYTES_MAX;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::volume::{RegionUsage, UsageReport};
@@ -58,17 +57,16 @@ fn memory<T>(name: &str, work: impl FnOnce() -> T) -> T {
 
 pub(super) fn measure(cluster: &mut Cluster) {
     let nodes = cluster.nodes.len() as u64;
-    let mut old = memory("the replicated state", || cluster.state.clone());
+    let _state = memory("the replicated state", || cluster.state.clone());
     memory("the heartbeats", || cluster.report());
     let _waypoint = registrations(nodes);
     let _sessions = renewals(nodes);
-    old.level = Level::VOLUMES;
-    heartbeats(cluster, &old);
+    heartbeats(cluster);
     whole_state(cluster);
     usage_reports(&cluster.state, nodes / 10);
 }
 
-fn heartbeats(cluster: &mut Cluster, old: &MasterState) {
+fn heartbeats(cluster: &mut Cluster) {
     let (now, state, controller) = (cluster.now, &cluster.state, &mut cluster.controller);
     let reports: Vec<NodeReport> = controller
         .heartbeats
@@ -122,9 +120,6 @@ fn heartbeats(cluster: &mut Cluster, old: &MasterState) {
         heartbeat < 2048 && update < 2048,
         "a heartbeat or its response grows with the cluster"
     );
-    cost("peer update below level 7", |_| {
-        codec::encode(&index.update_for(old, &reports[0], 0)).len()
-    });
 }
 
 fn whole_state(cluster: &mut Cluster) {

@@ -134,7 +134,7 @@ impl Master {
                 vitals,
                 knows: core::mem::replace(knows, state.header.map_version),
             };
-            encoder.encode(MASTER, state.level, &mut heartbeat, &mut extras);
+            encoder.encode(MASTER, &mut heartbeat, &mut extras);
             encoder.record_accepted();
             self.work.reported_replicas += heartbeat.report.replicas.len();
             codec::encode(&(heartbeat, extras.terms, extras.sequence, extras.is_delta))

@@ -1,6 +1,5 @@
 //! Thousands of nodes with 30 or 300 replicas each. The cluster starts filled, because growing it takes too many passes.
 
-use polyfs_schema::level::Level;
 use polyfs_schema::place::PLACES;
 
 use super::*;
@@ -99,11 +98,9 @@ pub(super) fn filled(nodes: u64, regions: u64) -> Cluster {
     cluster
 }
 
-/// Below level 7, the limit is 20,000 regions.
 #[test]
 fn the_last_tenth_of_the_regions_is_left_to_metadata() {
-    let mut cluster = filled(100, 17_995);
-    cluster.state.level = Level::SNAPSHOTS;
+    let mut cluster = filled(100, 89_995);
     let mut counts_after_growth = |space| {
         let is_of = |group: &StoredGroup, space| group.region.is_some_and(|it| it.0 == space);
         let groups = cluster.state.groups.iter();
@@ -116,9 +113,9 @@ fn the_last_tenth_of_the_regions_is_left_to_metadata() {
         let groups = cluster.state.groups.values();
         [Space::Meta, Space::Data].map(|space| groups.clone().filter(|it| is_of(it, space)).count())
     };
-    assert_eq!(counts_after_growth(Space::Data), [2, 17_998]);
+    assert_eq!(counts_after_growth(Space::Data), [2, 89_998]);
     let [metadata, data] = counts_after_growth(Space::Meta);
-    assert!(metadata > 2 && data == 17_998, "{metadata} and {data}");
+    assert!(metadata > 2 && data == 89_998, "{metadata} and {data}");
 }
 
 /// A fiftieth of the nodes join, the master fails over, and as many nodes die. `rest` checks the invariants.

@@ -102,7 +102,7 @@ fn a_source_cannot_take_the_copies_of_its_clone_away() {
 #[test]
 fn copies_that_an_older_master_has_accepted_are_reported_missing() {
     let (mut cluster, db) = cluster(Replicas::Default);
-    cluster.world.state.level = polyfs_schema::level::Level::POOLS;
+    cluster.world.state.level = polyfs_schema::level::Level(9);
     let clone = cluster.clone_of(db, Some(policy(Replicas::All, None)));
     let clone = clone.expect("not refused");
     assert_eq!(cluster.shown(clone).0, Verdict::Degraded);

@@ -75,7 +75,10 @@ impl Cluster {
         let place = |policy: &Policy| controller.first_nodes(now, state, policy).map(drop);
         let domains = controller.check_domains(state, &request);
         let request = resolve_policy(state, request, &place)?;
-        domains.map_err(VolumeError::Policy)?;
+        // Older masters did not check them.
+        if state.level >= polyfs_schema::level::Level::BASE {
+            domains.map_err(VolumeError::Policy)?;
+        }
         let entry = match request {
             VolumeRequest::Propose(entry) => Entry::Volume(entry),
             VolumeRequest::Clone(entry) => Entry::Clone(entry),
