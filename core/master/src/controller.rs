@@ -104,7 +104,7 @@ pub enum Input {
     Report(NodeReport),
     /// A mount has missed a renewal. Repeated until its session ends.
     MountOverdue,
-    /// The terms of a node's replicas; before its report. Nodes send them from feature level 3 on.
+    /// The terms of a node's replicas; before its report.
     Terms(NodeId, ReplicaTerms),
     /// A mount has opened or renewed a session.
     Mount(SessionId, MountInfo),

@@ -8,6 +8,8 @@ use core::time::Duration;
 pub use polyfs_schema::admin::{Event, Topic};
 use polyfs_schema::level::Level;
 
+use crate::legacy::Rule;
+
 /// The number of events that are kept.
 pub const EVENTS_MAX: usize = 200;
 /// A frequent event with the same topic and cause within this time is counted instead of recorded.
@@ -17,7 +19,7 @@ const COALESCE_WINDOW: Duration = Duration::from_secs(60);
 pub(super) fn record(ring: &mut BTreeMap<u64, Event>, level: Level, event: Event) {
     let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
     let is_misdated =
-        |old: &Event| level >= Level::CLOCK_CORRECTION && old.at.is_far_after(event.at);
+        |old: &Event| Rule::ClockCorrection.holds_at(level) && old.at.is_far_after(event.at);
     let latest = ring.values_mut().rev().take_while(|old| !is_misdated(old));
     let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + COALESCE_WINDOW);
     if let Some(like) = recent.find(|old| old.topic == event.topic && old.why == event.why) {
@@ -45,7 +47,7 @@ mod tests {
             why: "so".into(),
             more: 0,
         };
-        let (mut ring, level) = (BTreeMap::new(), Level::CLOCK_CORRECTION);
+        let (mut ring, level) = (BTreeMap::new(), Level::BASE);
         // An event from a wrong clock absorbs none.
         record(&mut ring, level, event(9000, Topic::Move));
         (0..90).for_each(|second| record(&mut ring, level, event(second, Topic::Move)));

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
@@ -144,15 +143,13 @@ impl Goals {
             goal.voters = goal.voters_in(&topologies[goal.tier]);
         }
         // The voters stay with one machine fewer, so that replacing a machine does not delete and copy them again.
-        let may_raise = state.level >= Level::LARGE_CLUSTERS
-            && machines.enrolled >= LARGE_MACHINES_MIN - 1
+        let may_raise = machines.enrolled >= LARGE_MACHINES_MIN - 1
             && !settings::has_chosen_replicas(&state.settings)
             && metadata.voters < LARGE_METADATA_VOTERS
             && topologies[tier].separates(LARGE_METADATA_VOTERS);
         Self {
             tags,
-            gathers_pools: state.level >= Level::LARGE_CLUSTERS
-                && machines.enrolled >= LARGE_MACHINES_MIN,
+            gathers_pools: machines.enrolled >= LARGE_MACHINES_MIN,
             master,
             metadata,
             raised_metadata: may_raise.then_some(Goal {

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use polyfs_schema::heartbeat::{Heartbeat, ReplicaReport, ReplicaTerms};
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 
 /// With up to this many replicas, a complete heartbeat is too small to be worth the risk of a refusal.
 const COMPLETE_REPLICAS_MAX: usize = 16;
@@ -45,16 +44,9 @@ impl Sent {
 
 impl DeltaEncoder {
     /// Numbers a complete heartbeat for the node `to`, and makes it a delta if possible. `level` is the cluster's.
-    pub fn encode(
-        &mut self,
-        to: NodeId,
-        level: Level,
-        heartbeat: &mut Heartbeat,
-        extras: &mut HeartbeatExtras,
-    ) {
+    pub fn encode(&mut self, to: NodeId, heartbeat: &mut Heartbeat, extras: &mut HeartbeatExtras) {
         let (last, replicas) = (self.last.take(), &mut heartbeat.report.replicas);
-        let is_worthwhile =
-            level >= Level::HEARTBEAT_EXTENSIONS && replicas.len() > COMPLETE_REPLICAS_MAX;
+        let is_worthwhile = replicas.len() > COMPLETE_REPLICAS_MAX;
         let Some(terms) = extras.terms.as_mut().filter(|_| is_worthwhile) else {
             return;
         };

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::heartbeat::NodeReport;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::node::Peers;
 
 use super::state::MasterState;
@@ -39,8 +38,7 @@ impl PeerIndex {
         report: &NodeReport,
         knows: u64,
     ) -> Option<Peers> {
-        // An older node would pass on a partial map as if it were whole.
-        let is_partial = state.nodes.len() > WHOLE_MAP_NODES_MAX && state.level >= Level::ERASURE;
+        let is_partial = state.nodes.len() > WHOLE_MAP_NODES_MAX;
         if is_partial && self.version != state.header.map_version {
             self.refresh(state);
         }
@@ -203,16 +201,13 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_partial_only_from_level_7() {
+    fn an_update_of_a_large_cluster_is_partial() {
         let (mut state, mut index, report) = (cluster(40), PeerIndex::default(), report(NodeId(2)));
         let knows = state.header.map_version;
         assert_eq!(index.update_for(&state, &report, knows), None);
         state.apply(join(41, 0));
         let part = index.update_for(&state, &report, knows).unwrap();
         assert_eq!((part.addresses.len(), part.replicas.len()), (2, 1));
-        state.level = Level::VOLUMES;
-        let whole = index.update_for(&state, &report, knows).unwrap();
-        assert_eq!((whole.addresses.len(), whole.replicas.len()), (41, 5));
     }
 
     #[test]

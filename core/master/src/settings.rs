@@ -23,14 +23,14 @@ pub const REPLICAS: &str = "replicas";
 /// Its value that withdraws a chosen number. Earlier releases read it as three.
 pub const REPLICAS_DEFAULT: &str = "default";
 
-/// The name of the setting that gives new volumes their metadata mode. Admin clients apply it. Level 8.
+/// The name of the setting that gives new volumes their metadata mode. Admin clients apply it.
 pub const DEFAULT_METADATA: &str = "default_metadata";
 /// Its default.
 pub const DURABLE: &str = "durable";
 /// Its other value.
 pub const DEFERRED: &str = "deferred";
 
-/// The name of the setting that limits each node's scrub. Level 9.
+/// The name of the setting that limits each node's scrub.
 pub const SCRUB_RATE: &str = "scrub_rate";
 /// Its default, which limits only scheduled passes.
 pub const SCRUB_RATE_AUTO: &str = "auto";

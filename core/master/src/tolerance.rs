@@ -28,7 +28,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// A node below feature level 6 has no diagnosis.
+    /// A node may have sent no diagnosis.
     #[must_use]
     pub fn new(id: NodeId, address: &str, zone: &str, diagnosis: Option<&Diagnosis>) -> Self {
         Self {

@@ -11,7 +11,6 @@ use polyfs_schema::attr::{FileKind, NewInode, SetAttr};
 use polyfs_schema::command::Applied;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::records::key;
 use polyfs_schema::request::{Answer, MetaReply};
@@ -20,11 +19,12 @@ use polyfs_schema::txn::Step;
 use super::clock::EntryContext;
 use super::inode::{self, Inode};
 use super::{entry, intent, xattr};
+use crate::legacy::Rule;
 
-/// The ACL that an extended attribute holds. Below level 4 no name is special.
+/// The ACL that an extended attribute holds.
 pub(super) fn kind(state: &dyn KvRead, name: &[u8]) -> Result<Option<AclKind>, KvError> {
     match AclKind::of_xattr(name) {
-        Some(kind) if super::record::level(state)? >= Level::VOLUMES => Ok(Some(kind)),
+        Some(kind) if Rule::Acls.holds(state)? => Ok(Some(kind)),
         Some(_) | None => Ok(None),
     }
 }

@@ -30,6 +30,7 @@ use super::{
     acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, invalidation,
     lazy_ends, lock, old, open_tail, orphan, reservation, session, slot, temporary, txn, xattr,
 };
+use crate::legacy::Rule;
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
 ///
@@ -106,7 +107,7 @@ fn execute(
         // A late duplicate of a write must not undo later writes (P6).
         CommandBody::Data(op) => once(state, command, |state| {
             // A recovery compares this time with those of the files (P15).
-            if record::level(state)? >= Level::DATA_CLOCKS {
+            if Rule::DataClocks.holds(state)? {
                 clock::stamp(state, command.time)?;
             }
             data::apply(state, command.time, op, payload)

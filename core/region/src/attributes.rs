@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::{FileKind, MODE_ALL, MODE_SGID, SetAttr, SetTime};
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaReply};
@@ -16,6 +15,7 @@ use super::clock::{self, EntryContext};
 use super::entry::{self, Fragment};
 use super::inode::{self, Inode};
 use super::xattr;
+use crate::legacy::Rule;
 
 /// Changes attributes.
 pub(super) fn set(
@@ -31,7 +31,7 @@ pub(super) fn set(
     change(&mut inode, cx.time, set);
     if set.gid == Some(SetAttr::SAME_GROUP)
         && inode.kind != FileKind::Directory
-        && super::record::level(state)? >= Level::VOLUMES
+        && Rule::SameGroup.holds(state)?
     {
         inode.gid = gid;
     }

@@ -8,7 +8,6 @@ use core::ops::Range;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{BLOCK_BYTES, CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
@@ -17,6 +16,7 @@ use polyfs_schema::stored::Stored as _;
 
 use super::inode::Inode;
 use super::runs;
+use crate::legacy::Rule;
 
 const PER_CHUNK: u64 = CHUNK_BYTES / BLOCK_BYTES;
 const _: () = assert!(PER_CHUNK == 256, "a bitmap has four words");
@@ -76,9 +76,8 @@ pub(super) fn punch(
 /// it, and `tar --sparse` does not read a file without blocks.
 pub(super) fn allow_for_uncommitted(state: &dyn KvRead, inode: &mut Inode) -> Result<(), KvError> {
     if matches!(inode.blocks, Blocks::Dense(0) | Blocks::Sparse(0)) {
-        let may_have_data = inode.mapped > 0
-            && inode.size > 0
-            && super::record::level(state)? >= Level::UNCOMMITTED_BLOCKS;
+        let may_have_data =
+            inode.mapped > 0 && inode.size > 0 && Rule::UncommittedBlocks.holds(state)?;
         inode.blocks = match may_have_data {
             true => Blocks::Sparse(0),
             false => Blocks::Dense(0),
@@ -96,7 +95,7 @@ pub(super) fn count_unwritten(
     let size = inode.size;
     let is_full =
         matches!(inode.blocks, Blocks::Dense(count) if count >= size.div_ceil(BLOCK_BYTES));
-    if is_full || inode.mapped == 0 || super::record::level(state)? < Level::UNCOMMITTED_BLOCKS {
+    if is_full || inode.mapped == 0 || !Rule::UncommittedBlocks.holds(state)? {
         return Ok(());
     }
     for run in runs::list(state, ino, 0, size.div_ceil(CHUNK_BYTES), usize::MAX)? {

@@ -6,7 +6,6 @@
 use polyfs_schema::command::{Command, CommandBody};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::records::Inode;
 use polyfs_schema::records::key;
@@ -15,6 +14,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::Decision;
 
 use super::record;
+use crate::legacy::Rule;
 
 pub(crate) fn last_stamp(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
     record::read(state, "clock", &key::clock())
@@ -26,7 +26,7 @@ pub(crate) fn is_misdated(
     time: Timestamp,
     now: Timestamp,
 ) -> Result<bool, KvError> {
-    Ok(time.is_far_after(now) && record::level(state)? >= Level::CLOCK_CORRECTION)
+    Ok(time.is_far_after(now) && Rule::ClockCorrection.holds(state)?)
 }
 
 /// The time of a new volume's root. No mount has set the clock back yet, and a root follows no earlier change.
@@ -144,7 +144,7 @@ mod tests {
             epoch: Epoch(1),
         };
         crate::bootstrap(&mut state, &descriptor, None).unwrap();
-        crate::raise_level(&mut state, Level::CLOCK_CORRECTION).unwrap();
+        crate::raise_level(&mut state, polyfs_schema::level::Level::BASE).unwrap();
         stamp(&mut state, at(1000)).unwrap();
         for (decided, now, applied) in [(9000, 1001, 1001), (1030, 1001, 1030), (1001, 5, 1001)] {
             let found = localise(&state, Decision::Commit(at(decided)), at(now));

@@ -10,7 +10,6 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
@@ -31,6 +30,7 @@ use super::reservation;
 use super::runs::{self, Piece};
 use super::tail_clears;
 use super::xattr;
+use crate::legacy::Rule;
 
 /// The most chunks that one entry may allocate, free or mark.
 const CHUNKS_MAX: u64 = FILE_BYTES_MAX / CHUNK_BYTES;
@@ -403,7 +403,7 @@ fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;
     // It may hold what an earlier crashed writer left, and others have read since.
-    let keeps_unwritten = record::level(state)? >= Level::UNWRITTEN_TAILS
+    let keeps_unwritten = Rule::UnwrittenTails.holds(state)?
         && !has_inline(state, ino)?
         && !planted!("takeover_frees_unwritten_tail");
     let has_content = |run: &Run| run.is_borrowed() || run.written || keeps_unwritten;

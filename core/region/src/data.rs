@@ -549,7 +549,7 @@ mod tests {
             epoch: polyfs_schema::ids::Epoch(1),
         };
         crate::bootstrap(&mut state, &descriptor, None).unwrap();
-        crate::raise_level(&mut state, polyfs_schema::level::Level::CLOCK_CORRECTION).unwrap();
+        crate::raise_level(&mut state, polyfs_schema::level::Level::BASE).unwrap();
         let at = |lives| Timestamp::default() + tombstone_life() * lives;
         let name = ChunkName {
             ino: Ino(7),

@@ -47,6 +47,7 @@ mod intent;
 mod invalidation;
 pub mod lazy_ends;
 pub mod leader;
+pub mod legacy;
 pub(crate) mod lock;
 pub mod lost;
 pub mod map;

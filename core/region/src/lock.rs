@@ -15,7 +15,6 @@ use alloc::vec::Vec;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{LOCKS_CONTENDED, LOCKS_MAX};
 use polyfs_schema::locks::{Delegation, HeldLock};
 use polyfs_schema::place::Ino;
@@ -28,6 +27,7 @@ use polyfs_schema::vfs::{LockOwner, LockRange};
 
 use super::courtesy::Log;
 use super::{inode, record};
+use crate::legacy::Rule;
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 
 /// An inode's locks.
@@ -112,7 +112,7 @@ pub(super) fn set(
     let Some(inode) = inode::get(state, ino)? else {
         return Ok(Outcome::Replied(Err(FsError::NotFound)));
     };
-    let corrects_times = record::level(state)? >= Level::CLOCK_CORRECTION;
+    let corrects_times = Rule::ClockCorrection.holds(state)?;
     let mut log = Log::read(state, ino, &inode)?;
     let outcome = change(state, ino, |record| {
         record
@@ -209,7 +209,7 @@ pub(super) fn note_end(
     session: SessionId,
     now: Timestamp,
 ) -> Result<(), KvError> {
-    if record::level(state)? < Level::COURTESY {
+    if !Rule::Courtesy.holds(state)? {
         return Ok(());
     }
     let (from, to) = key::all_of(Kind::Locks);

@@ -14,7 +14,6 @@ use core::ops::Range;
 use polyfs_schema::codec;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, DataOp};
@@ -23,6 +22,7 @@ use polyfs_schema::volume::change_number;
 
 pub(crate) use self::missed::MissedRanges;
 use super::{era, record, sealed};
+use crate::legacy::Rule;
 
 /// The change numbers of placeholders. Each recovery takes the next one.
 pub(crate) const CHANGE_NUMBERS: Range<u64> = 0xff_0000_0000..0xff_0100_0000;
@@ -103,29 +103,9 @@ pub fn length_within(size: u64, number: u64) -> u32 {
     u32::try_from(rest).map_or(CHUNK_END, |rest| rest.min(CHUNK_END))
 }
 
-/// Whether the operation writes a placeholder. Apply can record that only from level 8.
-pub(crate) fn is_written_by(op: &DataOp) -> bool {
-    match op {
-        DataOp::Write { chunk, .. }
-        | DataOp::Zero { chunk, .. }
-        | DataOp::ClearTail { chunk, .. }
-        | DataOp::Append { chunk, .. }
-        | DataOp::Scatter { chunk, .. }
-        | DataOp::Copy { chunk, .. }
-        | DataOp::Unshare { chunk, .. } => is_placeholder(chunk),
-        DataOp::ScatterChunks { chunk, others, .. } => {
-            is_placeholder(chunk) || others.iter().any(|(other, _)| is_placeholder(other))
-        }
-        DataOp::RaiseFence { .. }
-        | DataOp::Delete { .. }
-        | DataOp::DeleteInEras { .. }
-        | DataOp::Erasure(_) => false,
-    }
-}
-
 /// Whether apply keeps the rewritten ranges of this chunk.
 pub(crate) fn is_tracked(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
-    Ok(is_placeholder(chunk) && record::level(state)? >= Level::LOST_RANGES)
+    Ok(is_placeholder(chunk) && Rule::LostRanges.holds(state)?)
 }
 
 /// Records a write of these ranges (offset, length) to a tracked chunk. Returns false, and changes nothing, if the record

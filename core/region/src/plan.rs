@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use polyfs_schema::place::{Ino, Places, Salt};
 use polyfs_schema::planted;
@@ -21,6 +20,7 @@ use polyfs_schema::vfs::RenameMode;
 use super::entry::{self, Entry};
 use super::step::Rejection;
 use super::{acl, attributes, inode, intent};
+use crate::legacy::Rule;
 
 /// The result of planning an operation.
 pub(super) enum Plan {
@@ -266,7 +266,7 @@ fn make(
         Err(FsError::NotFound) => {}
         Err(error) => return fail(error),
     }
-    if new.kind == FileKind::Directory && home.is_none() && super::level(state)? >= Level::BATCHES {
+    if new.kind == FileKind::Directory && home.is_none() && Rule::LocalDirectories.holds(state)? {
         home = super::home::choose(state, places, at, time)?;
         if home.is_none() {
             // The client then reserves a number in another region.

@@ -19,7 +19,7 @@ pub fn descriptor(state: &dyn KvRead) -> Result<Descriptor, KvError> {
 }
 
 /// The highest feature level that an applied command carried. It is replicated, so apply may branch on it. Levels below
-/// [`Level::VOLUMES`] are not recorded, and read as [`Level::FIRST`].
+/// 4 are not recorded, and read as [`Level::FIRST`].
 ///
 /// # Errors
 /// If the state cannot be read.
@@ -33,10 +33,11 @@ pub fn level(state: &dyn KvRead) -> Result<Level, KvError> {
 /// # Errors
 /// If the state cannot be read or written, or this build does not support the level.
 pub fn raise_level(state: &mut dyn Kv, to: Level) -> Result<(), KvError> {
-    if to < Level::VOLUMES || to <= level(state)? {
+    if !polyfs_schema::legacy::is_recorded(to) || to <= level(state)? {
         return Ok(());
     }
-    Levels::BUILD.with_older()
+    Levels::BUILD
+        .with_older()
         .check(to)
         .map_err(|error| KvError::Failed(format!("{error}")))?;
     let record = RegionRecord {

@@ -5,17 +5,17 @@
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, CONTENT_RESERVED, MetaReply, Refusal};
 use polyfs_schema::volume::reserved_run;
 
 use super::inode::{self, Inode};
 use super::{garbage, record, runs};
+use crate::legacy::Rule;
 
 /// Reserves chunk 0 of a regular file that this entry created.
 pub(super) fn reserve(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
-    if record::level(state)? < Level::BATCHES {
+    if !Rule::Reservations.holds(state)? {
         return Ok(());
     }
     let mut inode = inode::expect(state, ino)?;

@@ -8,7 +8,6 @@ use polyfs_collections::CompactSort as _;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::{Applied, Command, TxnFailure};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
@@ -24,6 +23,7 @@ use super::session;
 use super::slot;
 use super::step::{self, EntryContext, Rejection};
 use super::{inode, intent, orphan};
+use crate::legacy::Rule;
 
 /// The record of exactly this transaction, if this region has it.
 ///
@@ -167,7 +167,7 @@ fn prepare(
         intent::put(state, places, txn, step)?;
         // The number must not be issued again before the decision. Below level 5, a directory's is always reserved.
         if let Step::Create { ino, new, .. } = step
-            && (new.kind != FileKind::Directory || record::level(state)? >= Level::BATCHES)
+            && (new.kind != FileKind::Directory || Rule::LocalDirectories.holds(state)?)
         {
             inode::claim_number(state, *ino)?;
         }

@@ -33,8 +33,7 @@ pub(crate) fn growth(
     volume: VolumeId,
 ) -> Result<Usage, KvError> {
     let mut trial = Patch::new(state);
-    if let Applied::Distributed(steps) =
-        apply_at(&mut trial, Level::VOLUMES, command, &Bytes::new())?
+    if let Applied::Distributed(steps) = apply_at(&mut trial, Level::BASE, command, &Bytes::new())?
     {
         let created = steps
             .iter()

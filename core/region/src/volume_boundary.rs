@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::MetaOp;
 use polyfs_schema::txn::Step;
 
+use crate::legacy::Rule;
 use crate::{entry, inode, record};
 
 /// The volume of an inode; `None` if this region holds neither the inode nor a part of that directory.
@@ -43,7 +43,7 @@ pub(crate) fn confine(
         ([_], [target]) => (*target, None),
         _ => return Ok(()),
     };
-    if record::level(state)? >= Level::VOLUMES
+    if Rule::VolumeBoundaries.holds(state)?
         && let Some(volume) = volume_of_op(state, op)?
     {
         steps.insert(0, Step::InVolume { ino, entry, volume });

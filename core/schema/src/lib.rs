@@ -45,6 +45,7 @@ mod instances;
 pub mod kv;
 pub mod large_map;
 pub mod lease;
+pub mod legacy;
 pub mod level;
 pub mod limits;
 pub mod locks;

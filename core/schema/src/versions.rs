@@ -103,7 +103,7 @@ stored! {
 }
 
 /// Declares a type whose version 2 is version 1 followed by a field that serde skips. Version 1 is written while that
-/// field has its default, as it always does below [`Level::VOLUMES`].
+/// field has its default, as it always does below level 4.
 macro_rules! extended {
     ($type:ty => $name:literal, $field:ident: $default:expr) => {
         impl Stored for $type {
@@ -200,7 +200,7 @@ impl Stored for records::LockRecord {
     }
 }
 
-/// Version 1 has no level, and is written below [`Level::VOLUMES`].
+/// Version 1 has no level, and is written below level 4.
 impl Stored for LoggedCommand {
     const NAME: &'static str = "command";
     const VERSION: u8 = 2;
@@ -213,14 +213,14 @@ impl Stored for LoggedCommand {
     }
 
     fn encode_at(&self, level: Level) -> Vec<u8> {
-        if level.max(self.level) < Level::VOLUMES {
+        if !crate::legacy::is_recorded(level.max(self.level)) {
             return codec::encode_versioned(1, &self.command);
         }
         codec::encode_versioned(Self::VERSION, self)
     }
 }
 
-/// Version 1 has no level, and is written below [`Level::VOLUMES`].
+/// Version 1 has no level, and is written below level 4.
 impl Stored for RegionRecord {
     const NAME: &'static str = "region descriptor";
     const VERSION: u8 = 2;
@@ -233,7 +233,7 @@ impl Stored for RegionRecord {
     }
 
     fn encode_at(&self, level: Level) -> Vec<u8> {
-        if level.max(self.level) < Level::VOLUMES {
+        if !crate::legacy::is_recorded(level.max(self.level)) {
             return codec::encode_versioned(1, &self.descriptor);
         }
         codec::encode_versioned(Self::VERSION, self)

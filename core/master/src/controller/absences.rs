@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Timestamp;
 
@@ -41,8 +40,7 @@ impl PendingAbsences {
     pub(super) fn entries(&mut self, now: Timestamp, state: &MasterState) -> Vec<Entry> {
         let stored = |node: &NodeId| state.absences.get(node).cloned().unwrap_or_default();
         self.0.retain(|node, end| {
-            state.level >= Level::ERASURE
-                && !end.is_far_after(now)
+            !end.is_far_after(now)
                 && state.nodes.get(node).is_some_and(|it| !it.draining)
                 && !stored(node).contains(end)
         });

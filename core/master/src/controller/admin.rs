@@ -5,7 +5,6 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
@@ -36,18 +35,6 @@ impl Controller {
         let (entry, mut losses, force) = match order {
             Order::Set { name, value } => {
                 let value = settings::check(name, value).map_err(RefusalReason::Other)?;
-                // An earlier master would not list it.
-                let needed = match name.as_str() {
-                    settings::DEFAULT_METADATA => Level::DEFAULT_METADATA,
-                    settings::SCRUB_RATE => Level::SCRUB_RATE,
-                    _ => Level::FIRST,
-                };
-                if state.level < needed {
-                    let reason = alloc::format!(
-                        "{name} needs feature level {needed}; upgrade all nodes and mounts first"
-                    );
-                    return Err(RefusalReason::Other(reason).into());
-                }
                 if name == settings::REPLICAS
                     && let Ok(replicas) = value.parse()
                 {
@@ -58,7 +45,7 @@ impl Controller {
             }
             Order::MarkDead { node } => {
                 known(node)?;
-                self.check_mark_dead(now, state, *node)?;
+                self.check_mark_dead(now, *node)?;
                 (Entry::MarkDead(*node), Vec::new(), false)
             }
             Order::Undrain { node } => {
@@ -105,19 +92,10 @@ impl Controller {
         Err(AdminRefusal(losses))
     }
 
-    fn check_mark_dead(
-        &self,
-        now: Instant,
-        state: &MasterState,
-        node: NodeId,
-    ) -> Result<(), RefusalReason> {
-        let needed = Level::MARK_DEAD;
-        if state.level < needed {
-            Err(RefusalReason::LevelTooLow { needed })
-        } else if self.liveness(now, node) == Liveness::Alive {
-            Err(RefusalReason::NodeRunning { node })
-        } else {
-            Ok(())
+    fn check_mark_dead(&self, now: Instant, node: NodeId) -> Result<(), RefusalReason> {
+        match self.liveness(now, node) {
+            Liveness::Alive => Err(RefusalReason::NodeRunning { node }),
+            Liveness::Silent | Liveness::Dead => Ok(()),
         }
     }
 

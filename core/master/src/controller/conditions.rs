@@ -35,7 +35,7 @@ impl Conditions {
         self.0.retain(|node, _| is_member(node));
     }
 
-    /// `None` below the feature level that has a detector.
+    /// `None` until the node has reported one.
     pub(super) fn of(&self, node: NodeId) -> Option<Condition> {
         self.0.get(&node).map(|(condition, _)| *condition)
     }

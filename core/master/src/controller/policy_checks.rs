@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Name, RefusalReason};
 use polyfs_schema::planted;
 use polyfs_schema::pool::{Policy, PolicyError, PoolPhase, Replicas};
@@ -30,28 +29,27 @@ impl Controller {
     ) -> Result<(), PolicyError> {
         use VolumeRequest::{Clone, Propose};
         let is_new = |name: &str| state.catalog.named(name).is_none();
-        let (policy, borrower) = if state.level < Level::POLICY_DOMAINS {
-            return Ok(());
-        } else if let Propose(VolumeEntry::CreateWithPolicy { name, policy, .. }) = request
-            && is_new(name)
-        {
-            (policy, None)
-        } else if let Clone(entry @ CloneEntry::CreateWithPolicy(new, policy)) = request
-            && is_new(&new.name)
-        {
-            (
-                policy,
-                Some((new.origin.volume, Entry::Clone(entry.clone()))),
-            )
-        } else if let Propose(entry @ VolumeEntry::Change { id, change, .. }) = request
-            && let VolumeChange::SetPolicy(new) = change
-            && let Some(old) = state.catalog.policy(*id)
-            && (old.replicas, &old.disks) != (new.replicas, &new.disks)
-        {
-            (new, Some((*id, Entry::Volume(entry.clone()))))
-        } else {
-            return Ok(());
-        };
+        let (policy, borrower) =
+            if let Propose(VolumeEntry::CreateWithPolicy { name, policy, .. }) = request
+                && is_new(name)
+            {
+                (policy, None)
+            } else if let Clone(entry @ CloneEntry::CreateWithPolicy(new, policy)) = request
+                && is_new(&new.name)
+            {
+                (
+                    policy,
+                    Some((new.origin.volume, Entry::Clone(entry.clone()))),
+                )
+            } else if let Propose(entry @ VolumeEntry::Change { id, change, .. }) = request
+                && let VolumeChange::SetPolicy(new) = change
+                && let Some(old) = state.catalog.policy(*id)
+                && (old.replicas, &old.disks) != (new.replicas, &new.disks)
+            {
+                (new, Some((*id, Entry::Volume(entry.clone()))))
+            } else {
+                return Ok(());
+            };
         let (needed, domains) = (state.check_policy(policy)?, self.domains(state));
         let tier = topology(state, &domains, policy.disks.as_deref());
         let is_as_default =

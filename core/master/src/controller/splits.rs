@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::Epoch;
-use polyfs_schema::level::Level;
 use polyfs_schema::request::Space;
 
 use super::decide::Plan;
@@ -33,9 +32,7 @@ const DATA_REGIONS_PER_NODE: u64 = 192;
 const META_REGIONS_PER_NODE: u64 = 64;
 /// Splits stop at this many regions, whose map fits a frame's payload even with seven replicas each.
 const REGIONS_MAX: usize = 100_000;
-/// The same below [`Level::ERASURE`], where the map must fit a frame's header.
-const HEADER_REGIONS_MAX: usize = 20_000;
-/// Data regions are not split into the last of this many parts of either limit. Data grows faster, and would otherwise leave
+/// Data regions are not split into the last of this many parts of the limit. Data grows faster, and would otherwise leave
 /// the metadata no way to spread.
 const META_RESERVE_PART: usize = 10;
 /// The most children of a split by load, which may be temporary.
@@ -128,11 +125,6 @@ impl Survey<'_> {
                 limit
             }
         };
-        let regions_max = if self.state.level < Level::ERASURE {
-            HEADER_REGIONS_MAX
-        } else {
-            REGIONS_MAX
-        };
         let unrecorded: usize = self
             .controller
             .splits
@@ -144,8 +136,8 @@ impl Survey<'_> {
             data_bytes: grown(size, Space::Data, DATA_REGIONS_PER_NODE),
             movable_bytes: grown(movable_bytes, Space::Data, DATA_REGIONS_PER_NODE),
             meta_bytes: grown(size / META_PART, Space::Meta, META_REGIONS_PER_NODE),
-            regions_left: regions_max.saturating_sub(regions.count() + unrecorded),
-            meta_reserve: regions_max / META_RESERVE_PART,
+            regions_left: REGIONS_MAX.saturating_sub(regions.count() + unrecorded),
+            meta_reserve: REGIONS_MAX / META_RESERVE_PART,
             load: self.settings.split_load,
             replicas: self.nodes.iter().map(|node| node.placed).sum(),
             nodes: self.usable.max(1),
@@ -184,9 +176,6 @@ impl Plan<'_, '_> {
     /// Reserves the children's IDs in one pass, and directs the leader to split in a later one.
     pub(super) fn request_splits(&mut self) {
         let survey = self.survey;
-        if survey.state.level < Level::SPLITS {
-            return;
-        }
         // A new master knows too few region sizes to compute a node's share.
         if !survey.has_all_heartbeats() && survey.groups.iter().any(|info| !info.is_size_known()) {
             return;

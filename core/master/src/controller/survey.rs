@@ -499,7 +499,7 @@ impl<'a> Survey<'a> {
         } = self.controller;
         let confirms_on = |node: &NodeId, voter: ReplicaId| match replica_terms.get(node) {
             Some(terms) => terms.get(&voter).is_some_and(|term| *term <= report.term),
-            // Below feature level 3 a heartbeat shows only that the replica exists.
+            // Release 0.4.0 sends no terms until it knows the feature level.
             None => heartbeats.get(node).is_some_and(|(_, replicas)| {
                 of_group(replicas, id)
                     .iter()

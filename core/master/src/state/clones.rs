@@ -392,7 +392,6 @@ mod tests {
     #[test]
     fn a_copy_replaces_a_volume_only_if_no_writer_has_mounted_it() {
         let state = &mut bootstrapped();
-        state.level = polyfs_schema::level::Level::VOLUME_COPIES;
         let VolumeRecord {
             name, quota, root, ..
         } = VolumeRecord::plain("staged".into());

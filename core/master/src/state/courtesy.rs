@@ -10,6 +10,7 @@ use polyfs_schema::volume::{CloneEntry, Setting, VolumeChange, VolumeEntry, Volu
 
 use super::{MasterState, writers};
 use crate::entry::Reply;
+use crate::legacy::Rule;
 use crate::sessions::RETENTION;
 use crate::volume::staged::staged_for;
 
@@ -18,7 +19,7 @@ pub(super) const PATIENT_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Applies `Entry::SetPatient`.
 pub(super) fn set_patient(state: &mut MasterState, session: SessionId, is_on: bool) -> Reply {
-    if state.level < Level::COURTESY || !state.sessions.contains_key(&session) {
+    if !Rule::PatientSessions.holds_at(state.level) || !state.sessions.contains_key(&session) {
         return Reply::NotFound;
     }
     match is_on {
@@ -50,12 +51,10 @@ pub fn retentions(state: &MasterState, contended: &[VolumeId]) -> SortedMap<Sess
         let volume = session.volume;
         let is_exclusive = writers::is_exclusive(state, volume);
         let is_replaced = !written.insert(volume) && is_exclusive;
-        // Below that level no region demands a session, and only an exclusive volume keeps other writers away.
-        let is_supported = is_exclusive || state.level >= Level::COURTESY;
         let is_alone = !shared.contains(&volume) && !contended.contains(&volume);
         if is_patient(state, *id) && !is_replaced && !contended.contains(&volume) {
             retentions.insert(*id, PATIENT_RETENTION);
-        } else if is_alone && is_supported {
+        } else if is_alone {
             retentions.insert(*id, RETENTION);
         }
     }

@@ -175,9 +175,12 @@ mod tests {
         let mut state = bootstrapped();
         let all = [
             HostProblem::StaleSecret,
-            HostProblem::StrandedFiles("/d".into()),
+            HostProblem::FailingCheck {
+                check: "c".into(),
+                error: "e".into(),
+            },
         ];
-        for (level, count) in [(Level(9), 1), (Level::AGENT_PROBLEMS, 2)] {
+        for (level, count) in [(Level::BASE, 1), (Level::FAILING_CHECKS, 2)] {
             state.level = level;
             let report = HostReport {
                 problems: all.to_vec(),

@@ -62,7 +62,7 @@ mod tests {
             (on, ("snapshot_dir", ""), on),
         ] {
             let mut state = bootstrapped();
-            state.level = Level::DECLARED_OPTIONS;
+            state.level = Level::BASE;
             state.catalog.configure(id, before);
             let options = [(declared.0.into(), declared.1.into())].into();
             (state.catalog.declarations).insert(id, Declaration::new(0, options));

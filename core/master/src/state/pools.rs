@@ -26,6 +26,7 @@ use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
 use super::{Group, MasterState, RecordId, Replica};
 use crate::entry::{Reply, Role};
+use crate::legacy::Rule;
 
 /// What the volumes that read from a pool need of its regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,8 +160,7 @@ fn deciding_reader(
 ) -> Option<VolumeId> {
     let phase = |id| state.catalog.get(id).map(|it| it.phase);
     let is_live = |id: &VolumeId| phase(*id).is_some_and(Phase::is_live);
-    // Data would move back and forth as masters of different releases take turns.
-    if state.level < Level::POLICY_DOMAINS {
+    if !Rule::RestoredPolicies.holds_at(state.level) {
         return (readers.iter().copied()).max_by_key(|id| (is_live(id), *id == owner));
     }
     let live = || readers.iter().copied().filter(is_live);

@@ -9,6 +9,7 @@ use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
 use super::{MasterState, occupancy};
+use crate::legacy::Rule;
 use crate::volume::DEFAULT_NAME;
 use crate::volume::staged::staged_for;
 
@@ -27,7 +28,7 @@ pub(super) fn check(
     };
     let record = state.catalog.get(*id).filter(|it| {
         let is_renamed = it.phase == Phase::Ready && it.name != *new && staged_for(it).is_none();
-        is_renamed && state.level >= Level::VOLUME_RENAMES
+        is_renamed && Rule::VolumeRenames.holds_at(state.level)
     });
     let Some(name) = record.map(|it| it.name.clone()) else {
         return Ok(None);
@@ -138,7 +139,6 @@ mod tests {
     #[test]
     fn only_an_unmounted_volume_is_renamed_and_a_duplicate_changes_nothing() {
         let state = &mut bootstrapped();
-        state.level = Level::VOLUME_RENAMES;
         let VolumeRecord {
             name, quota, root, ..
         } = VolumeRecord::plain("a".into());

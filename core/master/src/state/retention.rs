@@ -6,19 +6,19 @@ use polyfs_schema::level::Level;
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
 use super::MasterState;
+use crate::legacy::Rule;
 use crate::volume::VOLUMES_MAX;
 
 /// Whether a snapshot keeps the volume from being purged.
 #[must_use]
 pub fn is_retained(state: &MasterState, id: VolumeId) -> bool {
-    state.level >= Level::CLAIMS && state.snapshots.table(id).has_retained()
+    Rule::Claims.holds_at(state.level) && state.snapshots.table(id).has_retained()
 }
 
 /// Runs before the catalog applies an entry.
 pub(super) fn check(state: &MasterState, entry: &VolumeEntry) -> Result<(), VolumeError> {
     let catalog = &state.catalog;
-    if state.level < Level::CLAIMS {
-        // Replicas of earlier releases count removed volumes, and all replicas must agree.
+    if !Rule::Claims.holds_at(state.level) {
         if let VolumeEntry::Create { name, root, .. } | VolumeEntry::CreateWith { name, root, .. } =
             entry
             && catalog.iter().count() >= VOLUMES_MAX
@@ -48,6 +48,8 @@ pub(super) fn check(state: &MasterState, entry: &VolumeEntry) -> Result<(), Volu
 mod tests {
     use alloc::format;
     use alloc::vec::Vec;
+
+    use polyfs_schema::level::Level;
 
     use polyfs_schema::codec;
     use polyfs_schema::snapshot::{Era, NewSnapshot, SnapshotEntry, VolumeEra};
@@ -92,7 +94,6 @@ mod tests {
     /// Volumes besides `default`, whose IDs start at 2.
     fn with_volumes(removed: usize, live: usize) -> MasterState {
         let mut state = bootstrapped();
-        state.level = Level::CLAIMS;
         for number in 0..removed + live {
             let mut record = VolumeRecord::plain(format!("v{number}"));
             if number < removed {
@@ -116,7 +117,7 @@ mod tests {
             "an earlier release refuses this volume"
         );
         assert_eq!(create(state, "default"), Ok(VolumeId::DEFAULT));
-        state.level = Level::CLAIMS;
+        state.level = Level(9);
         let last = create(state, "last").unwrap();
         let restore = |state: &mut MasterState| {
             change(state, VolumeId(2), VolumeChange::Restore("back".into()))

@@ -1,6 +1,5 @@
 //! Ties the catalog of snapshots to the master's volumes and sessions.
 
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::snapshot::{COPY_PREFIX, Holder, SnapshotEntry, SnapshotError, Trim};
 use polyfs_schema::volume::Phase;
@@ -8,6 +7,7 @@ use polyfs_schema::volume::Phase;
 use super::MasterState;
 use crate::entry::Reply;
 use crate::events::Topic;
+use crate::legacy::Rule;
 
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
     if let SnapshotEntry::Trim(trim) = &entry {
@@ -30,7 +30,9 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
             .snapshots
             .get(id)
             .filter(|it| !it.is_temporary && it.interval().is_none())
-            .filter(|it| state.level < Level::COPY_HISTORY || !it.name.starts_with(COPY_PREFIX));
+            .filter(|it| {
+                !Rule::CopyHistory.holds_at(state.level) || !it.name.starts_with(COPY_PREFIX)
+            });
         removed =
             named
                 .zip(state.catalog.get(id.volume))

@@ -6,11 +6,11 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{CloneRecord, Phase, VolumeError};
 
 use super::{MasterState, occupancy, writers};
+use crate::legacy::Rule;
 
 /// The volume that `id` is to replace. Unlike an unfinished clone, a successor can be mounted.
 pub(super) fn original(state: &MasterState, id: VolumeId) -> Option<VolumeId> {
@@ -19,7 +19,7 @@ pub(super) fn original(state: &MasterState, id: VolumeId) -> Option<VolumeId> {
         state.catalog.get(id)?.phase,
     );
     let is_pending = clone.restores.is_some() && !clone.is_copied && phase != Phase::Creating;
-    (is_pending && state.level >= Level::VOLUME_COPIES).then_some(clone.origin.volume)
+    (is_pending && Rule::VolumeCopies.holds_at(state.level)).then_some(clone.origin.volume)
 }
 
 /// Applies `CloneEntry::Succeed`. It returns `old`, so that the response has its revision.
@@ -79,7 +79,7 @@ pub(super) fn finish(state: &mut MasterState, id: VolumeId) {
     let clones = state.catalog.clones();
     let mut clone = clones[&id];
     clone.is_copied = true;
-    if state.level >= Level::COPY_HISTORY {
+    if Rule::CopyHistory.holds_at(state.level) {
         let first = clones.get(&clone.origin.volume);
         let first = first.and_then(CloneRecord::continues);
         clone.origin = VolumeEra {
@@ -122,10 +122,10 @@ mod tests {
     #[test]
     fn a_series_of_copies_continues_the_history_of_its_first_volume() {
         let state = &mut bootstrapped();
-        state.level = Level::VOLUME_COPIES;
+        state.level = polyfs_schema::level::Level(9);
         assert_eq!(copy(state), None);
         let first = state.volumes["default"].id;
-        state.level = Level::COPY_HISTORY;
+        state.level = polyfs_schema::level::Level::BASE;
         assert_eq!([copy(state), copy(state)], [Some(first); 2]);
     }
 }

@@ -7,7 +7,6 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::security::{NewToken, PublicKey, Rights, TokenEntry, TokenLine, TokenRecord};
@@ -16,6 +15,7 @@ use polyfs_schema::time::Timestamp;
 use super::MasterState;
 use super::writers::Applicant;
 use crate::entry::{Entry, Reply};
+use crate::legacy::Rule;
 
 /// The most tokens in a cluster, including recently revoked ones. Their list must fit into one frame.
 pub const TOKENS_MAX: usize = 2048;
@@ -26,7 +26,7 @@ const REVOKED_RETENTION: Duration = Duration::from_secs(3600);
 
 pub(super) fn apply(state: &mut MasterState, entry: TokenEntry) -> Reply {
     match entry {
-        _ if state.level < Level::VOLUMES => Reply::NotFound,
+        _ if !Rule::Tokens.holds_at(state.level) => Reply::NotFound,
         TokenEntry::Create { token, at } => create(state, &token, at),
         TokenEntry::Revoke { token, at } => revoke(state, token, at),
         TokenEntry::OpenSession {
@@ -50,7 +50,7 @@ fn create(state: &mut MasterState, new: &NewToken, at: Timestamp) -> Reply {
     if state.tokens.contains_key(&new.key) {
         return Reply::Done;
     }
-    if state.level >= Level::CLOCK_CORRECTION {
+    if Rule::ClockCorrection.holds_at(state.level) {
         for token in state.tokens.values_mut() {
             token.revoked = token.revoked.map(|it| it.capped_at(at));
         }
@@ -243,7 +243,6 @@ mod tests {
     #[test]
     fn a_revocation_by_a_wrong_clock_counts_from_the_next_creation() {
         let (state, now) = (&mut bootstrapped(), Timestamp::default());
-        state.level = Level::CLOCK_CORRECTION;
         issue(state, KEY);
         revoke(state, KEY, now + REVOKED_RETENTION * 9000);
         issue(state, OTHER);

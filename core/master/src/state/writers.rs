@@ -10,7 +10,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeError};
@@ -18,6 +17,7 @@ use polyfs_schema::writer::{OpenWriter, WriterEpoch, WriterRefusal};
 
 use super::{MasterState, Session, occupancy, tokens};
 use crate::entry::Reply;
+use crate::legacy::Rule;
 
 /// What a request says about its mount's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl<'a> Applicant<'a> {
 /// Whether a volume admits only one writable mount.
 #[must_use]
 pub fn is_exclusive(state: &MasterState, volume: VolumeId) -> bool {
-    state.level >= Level::EXCLUSIVE_VOLUMES
+    Rule::ExclusiveVolumes.holds_at(state.level)
         && state.catalog.settings(volume).has(Setting::Exclusive)
 }
 
@@ -124,7 +124,7 @@ pub(super) fn open(
 ) -> Reply {
     let applicant = Applicant::writer(token, request);
     match token {
-        _ if state.level < Level::EXCLUSIVE_VOLUMES => Reply::NotFound,
+        _ if !Rule::ExclusiveVolumes.holds_at(state.level) => Reply::NotFound,
         Some(key) => tokens::open_session(state, key, &applicant, false),
         None => state.create_session(&applicant, false),
     }
@@ -161,7 +161,7 @@ pub(super) fn adoption(
     else {
         return Ok(None);
     };
-    let is_turned_on = state.level >= Level::EXCLUSIVE_VOLUMES
+    let is_turned_on = Rule::ExclusiveVolumes.holds_at(state.level)
         && settings.has(Setting::Exclusive)
         && !is_exclusive(state, *id);
     let Some(record) = state.catalog.get(*id).filter(|_| is_turned_on) else {

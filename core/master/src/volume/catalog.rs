@@ -117,7 +117,7 @@ impl Catalog {
         self.records.iter().map(|(id, record)| (*id, record))
     }
 
-    /// The records to store. That of `default` is implied until it changes, which needs feature level 4.
+    /// The records to store. That of `default` is implied until it changes.
     pub(crate) fn stored(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
         self.iter()
             .filter(|(id, record)| *id != VolumeId::DEFAULT || record.revision > 0)

@@ -1,6 +1,5 @@
 //! Decides the policy of a new volume before the master proposes it, because that depends on heartbeats.
 
-use polyfs_schema::level::Level;
 use polyfs_schema::placement::PolicyError;
 use polyfs_schema::pool::{POOLS_MAX, Policy, Replicas};
 use polyfs_schema::volume::{
@@ -28,8 +27,7 @@ pub fn resolve_policy(
         None if state.catalog.pools().len() >= POOLS_MAX => Err(VolumeError::TooManyPools),
         None => place(policy).map_err(VolumeError::Policy),
     };
-    let is_local =
-        |settings: VolumeSettings| state.level >= Level::POOLS && settings.has(Setting::Exclusive);
+    let is_local = |settings: VolumeSettings| settings.has(Setting::Exclusive);
     if let Propose(VolumeEntry::CreateWithPolicy { name, policy, .. }) = &request {
         admit(name, policy)?;
     } else if let Clone(CloneEntry::CreateWithPolicy(new, policy)) = &request {

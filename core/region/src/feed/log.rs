@@ -10,13 +10,13 @@ use polyfs_schema::feed::{
 };
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
-use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::split::Split;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Timestamp;
 
+use crate::legacy::Rule;
 use crate::{clock, record};
 
 /// How many files can be written in turn without growing the log.
@@ -126,8 +126,7 @@ pub(super) fn append_to(
     let Some(mut head) = active(state, volume)? else {
         return Ok(());
     };
-    let names_session =
-        session != SessionId::CLUSTER && record::level(state)? >= Level::NOTIFICATIONS;
+    let names_session = session != SessionId::CLUSTER && Rule::ChangeSessions.holds(state)?;
     let logged = ChangeRecord::new(change.clone(), names_session.then_some(session));
     head.last = clock::stamp(state, now)?;
     if let LoggedChange::Content(ino) = change {

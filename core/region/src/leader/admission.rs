@@ -5,7 +5,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::feed::Writer;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataOp, DataQuery, Header, MetaReply, Refusal, Request, RequestBody,
@@ -96,10 +95,6 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         RequestBody::AtSnapshot(id, ref body) => {
             snapshot_reads::respond(cx, asker, &incoming.request.header, id, body)?;
         }
-        // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
-        RequestBody::MetaOp(ref op) if op.footprint().level > cx.env.level => {
-            cx.env.refuse(asker, Refusal::Busy);
-        }
         // A local read. Even if this leader was deposed unawares, its state has everything that was committed at its last
         // read index, and the reader's lease has kept others from changing the file since.
         RequestBody::DataQuery(DataQuery::Read { led: Some(led), .. })
@@ -110,23 +105,6 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
             cx.env.schedule_query(Query::new(asker, incoming.request));
         }
-        RequestBody::DataOp(DataOp::ClearTail { .. }) if cx.env.level < Level::TAIL_CLEARS => {
-            cx.env.refuse(asker, Refusal::Busy);
-        }
-        RequestBody::DataOp(DataOp::Append { .. }) if cx.env.level < Level::OPEN_TAILS => {
-            cx.env.refuse(asker, Refusal::Busy);
-        }
-        RequestBody::DataOp(DataOp::ScatterChunks { .. })
-            if cx.env.level < Level::SCATTERED_WRITES =>
-        {
-            cx.env.refuse(asker, Refusal::Busy);
-        }
-        // Apply could not record which bytes are still lost.
-        RequestBody::DataOp(ref op)
-            if cx.env.level < Level::LOST_RANGES && lost::is_written_by(op) =>
-        {
-            cx.env.respond(asker, Answer::Data(Err(FsError::Io)));
-        }
         RequestBody::DataOp(DataOp::Copy { source, .. }) => {
             copy::start(cx.env, cx.state, incoming, copy::read_of(source))?;
         }
@@ -135,13 +113,12 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
                 operations::start(parts, cx, ready)?;
             }
         }
-        RequestBody::DataOp(_) if cx.env.level >= Level::ERASURE => {
+        RequestBody::DataOp(_) => {
             if let Some(ready) = parts.unseals.check(cx.env, cx.state, incoming)? {
                 operations::start(parts, cx, ready)?;
             }
         }
-        RequestBody::DataOp(DataOp::Erasure(_)) => cx.env.refuse(asker, Refusal::Busy),
-        RequestBody::MetaOp(_) | RequestBody::DataOp(_) => operations::start(parts, cx, incoming)?,
+        RequestBody::MetaOp(_) => operations::start(parts, cx, incoming)?,
         // It concerns a later leader's grant, and must reach that leader.
         RequestBody::LeaseDone(done) if done.serial().term > cx.env.config.term => {
             cx.env.refuse(asker, NOT_LEADER);

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use polyfs_schema::clone::Borrower;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use polyfs_schema::request::{
     Answer, ChunkRange, DataOp, DataQuery, Refusal, Request, RequestBody,
@@ -43,8 +42,7 @@ pub(super) fn start(
     };
     if let Some(answer) = slot::recorded(state, request.header.session, request.header.slot)? {
         env.respond(asker, answer);
-    } else if env.level < Level::BATCHES || env.jobs().filter(holds_payload).count() >= PAYLOADS_MAX
-    {
+    } else if env.jobs().filter(holds_payload).count() >= PAYLOADS_MAX {
         env.refuse(asker, Refusal::Busy);
     } else {
         env.read_source(Job::Copy(asker, request), source);
@@ -76,10 +74,6 @@ pub(super) fn unshare(
     state: &dyn KvRead,
     incoming: Incoming,
 ) -> Result<Option<Incoming>, KvError> {
-    if env.level < Level::SNAPSHOTS {
-        env.refuse(incoming.asker, Refusal::Busy);
-        return Ok(None);
-    }
     if let RequestBody::DataOp(DataOp::Unshare {
         chunk,
         origin,

@@ -81,7 +81,8 @@ impl Env {
             config: Config { term, ..config },
             descriptor,
             now,
-            level,
+            // The region's next entry raises it, however long it has been idle.
+            level: level.max(Level::BASE),
             position: None,
             round_trip: Duration::ZERO,
             is_disk_full: false,
@@ -250,7 +251,7 @@ impl Env {
         let is_write = matches!(answer, Answer::Data(Ok(_)));
         let payload = self
             .position
-            .filter(|_| is_write && self.level >= Level::BATCHES)
+            .filter(|_| is_write)
             .map_or_else(Bytes::new, |at| polyfs_schema::codec::encode(&at).into());
         self.respond_with_payload(asker, answer, payload);
     }

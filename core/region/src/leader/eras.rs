@@ -7,7 +7,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::place::Place;
 use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody};
@@ -95,7 +94,7 @@ impl EraGate {
             return Ok(EraCheck::Passed(incoming));
         }
         let now = env.now.mono;
-        if env.level < Level::SNAPSHOTS || self.raise(now, needed).waiting.len() >= WAITING_MAX {
+        if self.raise(now, needed).waiting.len() >= WAITING_MAX {
             env.refuse(incoming.asker, Refusal::Busy);
             return Ok(EraCheck::Refused);
         }
@@ -116,7 +115,7 @@ impl EraGate {
             let to = raise.to;
             let blocking = era::blocking(state, to)?;
             raise.check_at = blocking.map(|_| now + RECHECK);
-            if now.since(raise.since) >= CLIENT_RETRY || env.level < Level::SNAPSHOTS {
+            if now.since(raise.since) >= CLIENT_RETRY {
                 self.fail(env, to.volume, &Refusal::Busy);
             } else if blocking.is_some() {
                 return Ok(blocking);

@@ -28,19 +28,12 @@ pub(super) fn respond(
     let needs_marks = request.kind == FeedQueryKind::Start && !is_mount_log;
     if cx.env.descriptor.space != Space::Meta {
         cx.env.refuse(query.asker, Refusal::NoRegion);
-    } else if cx.env.level < Level::SNAPSHOTS
-        || is_mount_log && cx.env.level < Level::MOUNT_LOGS
+    } else if is_mount_log && cx.env.level < Level::MOUNT_LOGS
         || needs_marks && cx.inheritance.awaits_others(SessionId::CLUSTER)
     {
         cx.env.refuse(query.asker, Refusal::Busy);
     } else if let FeedQueryKind::Closed(questions) = &request.kind {
-        // Below that level, a mount might not decode the question.
-        let is_supported = cx.env.level >= Level::NOTIFICATIONS;
-        let closed = closes.ask(
-            cx,
-            request.volume.logged_volume(),
-            if is_supported { questions } else { &[] },
-        )?;
+        let closed = closes.ask(cx, request.volume.logged_volume(), questions)?;
         let reply = MetaReply::Feed(FeedReply::Closed(closed));
         cx.env.respond(query.asker, Answer::Meta(Ok(reply)));
     } else if let Some(op) = prerequisite(cx, request)? {

@@ -12,7 +12,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::LOCK_NOTICE_FIRST;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::Ino;
@@ -88,18 +87,16 @@ impl LockWaiters {
             }
             return self.notify(cx, ino);
         }
-        if cx.env.level >= Level::LOCK_NOTICES {
-            let now = cx.env.now.mono;
-            let earlier = earlier.filter(|it| now < it.until);
-            let waiter = Waiter {
-                owner,
-                wanted: lock,
-                until: now + WAITER_LIFE,
-                is_notified: false,
-                was_overtaken: earlier.is_some_and(|it| it.is_notified || it.was_overtaken),
-            };
-            self.add(now, ino, waiter);
-        }
+        let now = cx.env.now.mono;
+        let earlier = earlier.filter(|it| now < it.until);
+        let waiter = Waiter {
+            owner,
+            wanted: lock,
+            until: now + WAITER_LIFE,
+            is_notified: false,
+            was_overtaken: earlier.is_some_and(|it| it.is_notified || it.was_overtaken),
+        };
+        self.add(now, ino, waiter);
         Ok(())
     }
 

@@ -181,7 +181,7 @@ impl Leader {
         self.leases.admitted_sessions()
     }
 
-    /// Proposes to record those of the ended sessions that the region has missed (P18). It needs level 9.
+    /// Proposes to record those of the ended sessions that the region has missed (P18).
     ///
     /// # Errors
     /// If the state cannot be read.

@@ -11,7 +11,6 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::footprint::EntryKey;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{LEASE_TERM, PREFETCH_ENTRIES_MAX};
 use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
 use polyfs_schema::planted;
@@ -198,7 +197,7 @@ fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Vie
     if names.is_empty() && attrs.is_empty() && parts.is_empty() {
         return None;
     }
-    for attr in attrs.iter_mut().filter(|_| cx.env.level >= Level::BATCHES) {
+    for attr in &mut attrs {
         attr.mode &= !Views::NO_XATTRS;
         // After a read error the client's own query reports it.
         if xattr::has_none(cx.state, attr.ino).unwrap_or(false) {

@@ -18,6 +18,7 @@ use polyfs_schema::volume::{change_number, chunk_version};
 use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, chunk_in, has_chunk, held, ino_in, number_in};
 use crate::data::{self, Chunk};
+use crate::legacy::Rule;
 use crate::{garbage, inode, lost, old_pages, record, runs, sealed};
 
 /// The files that a recovery damages.
@@ -242,7 +243,7 @@ fn rename(
     let former = runs::rewrite(home, ino, numbers.start, numbers.end, |_| placeholder)?;
     // A read may have left a fence under the old name.
     garbage::add(home, ino, &former)?;
-    if level >= Level::LOST_RANGES {
+    if Rule::LostRanges.holds_at(level) {
         return Ok(());
     }
     for number in numbers {

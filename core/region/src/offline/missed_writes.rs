@@ -10,7 +10,6 @@ use core::time::Duration;
 
 use polyfs_schema::erasure::Stage;
 use polyfs_schema::kv::{KvError, KvRead as _};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::records::key::{self, Kind};
@@ -22,6 +21,7 @@ use super::held::{self, PAGE};
 use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, decode, has_chunk, ino_in, last_entry_time};
 use crate::inode::Inode;
+use crate::legacy::Rule;
 use crate::lost::{self, MissedRanges};
 use crate::sealed::changes::{Fill, before_write};
 use crate::{blocks, clock, data, open_tail, runs};
@@ -118,7 +118,7 @@ pub(super) fn mark(
             if file.inode.nlink > 0 && (is_open || file.may_be_newer_than(horizon)) {
                 outdated.insert(chunk.ino);
             }
-            if context.level >= Level::LOST_RANGES && horizon.is_exact {
+            if Rule::LostRanges.holds_at(context.level) && horizon.is_exact {
                 mark_chunk(home, data, file, chunk, file.evidence(horizon, newest))?;
             }
         }

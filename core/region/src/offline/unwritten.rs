@@ -8,7 +8,6 @@ use core::ops::Range;
 
 use polyfs_schema::clone::Base;
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::old_pages::{OldChunk, OldChunkRecord};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
@@ -17,6 +16,7 @@ use polyfs_schema::snapshot::VolumeEra;
 
 use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Scan, decode, ino_in};
+use crate::legacy::Rule;
 use crate::lost::MissedRanges;
 use crate::{era, old, record, runs};
 
@@ -26,7 +26,8 @@ pub(super) fn mark(
     data: &mut [Draft<'_>],
     context: &RepairContext,
 ) -> Result<(), KvError> {
-    if context.level < Level::LOST_RANGES || data.iter().all(|it| matches!(it.is_lost(), Ok(false)))
+    if !Rule::LostRanges.holds_at(context.level)
+        || data.iter().all(|it| matches!(it.is_lost(), Ok(false)))
     {
         return Ok(());
     }

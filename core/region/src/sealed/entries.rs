@@ -11,12 +11,12 @@ use polyfs_schema::erasure::{
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::request::{Answer, ChunkName, DataReply};
 use polyfs_schema::time::Timestamp;
 
 use super::records;
 use crate::data::{self, Chunk};
+use crate::legacy::Rule;
 use crate::old_pages::{self, OldChunk};
 use crate::record;
 
@@ -26,7 +26,7 @@ pub(crate) fn apply(
     op: &ErasureOp,
     payload: &Bytes,
 ) -> Result<Answer, KvError> {
-    if record::level(state)? < Level::ERASURE {
+    if !Rule::Erasure.holds(state)? {
         return Ok(Answer::Data(Err(FsError::Unsupported)));
     }
     if !is_valid(op) {

@@ -16,6 +16,7 @@ use polyfs_schema::volume::{RootSpec, VolumeAction};
 use crate::clock::EntryContext;
 use crate::clone::import;
 use crate::entry::{self, Fragment};
+use crate::legacy::Rule;
 use crate::{inode, orphan, session, txn};
 
 /// Records that one purge entry examines, and directory entries that it deletes. Other volumes wait behind it.
@@ -42,10 +43,8 @@ pub(crate) fn apply(
         VolumeAction::Drain => is_drained(state, cx.places)?
             .then_some(MetaReply::Done)
             .ok_or(FsError::Busy),
-        // From level 6, a restore can give the name `default` to another volume.
         VolumeAction::PurgeNames(volumes, _) | VolumeAction::PurgeInodes(volumes, _)
-            if volumes.contains(&VolumeId::DEFAULT)
-                && crate::level(state)? < polyfs_schema::level::Level::SNAPSHOTS =>
+            if volumes.contains(&VolumeId::DEFAULT) && !Rule::DefaultPurge.holds(state)? =>
         {
             Err(FsError::NotPermitted)
         }
