@@ -19,7 +19,7 @@ use nix::fcntl::{AtFlags, FallocateFlags, FcntlArg, OFlag, RenameFlags};
 use nix::libc;
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag};
 use nix::unistd::{UnlinkatFlags, Whence};
-use polyfs_client::lock_layout::LockLayout;
+use polyfs_client::lock_layout;
 use polyfs_schema::attr::{Attr, FileKind, Name, NewInode};
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::place::{Cookie, Ino, Salt};
@@ -409,8 +409,8 @@ impl LockCall {
     pub(crate) fn range(self) -> LockRange {
         let whole = whole(LockKind::Exclusive);
         match self {
-            Self::Flock => LockLayout::Independent.flock(whole.kind, whole.pid),
-            Self::Fcntl => LockLayout::Independent.fcntl(whole),
+            Self::Flock => lock_layout::flock(whole.kind, whole.pid),
+            Self::Fcntl => lock_layout::fcntl(whole),
         }
     }
 }

@@ -73,7 +73,7 @@ impl Env {
         Self {
             config,
             now,
-            level: Level::FIRST,
+            level: Level::BASE,
             minimises_idle_traffic: false,
             volume: None,
             volume_settings: VolumeSettings::default(),
@@ -95,19 +95,12 @@ impl Env {
         }
     }
 
-    /// Whether the driver and all nodes support map changes and dormant mounts.
-    pub(super) fn may_idle(&self) -> bool {
-        self.minimises_idle_traffic && self.level >= Level::IDLE_MOUNTS
-    }
-
     pub(super) const fn is_rescuer(&self) -> bool {
         self.rescues > 0
     }
 
     pub(super) fn context(&self, id: CallId) -> CallContext {
-        let mut context = self.contexts.get(&id).copied().unwrap_or_default();
-        context.keeps_set_id &= self.level >= Level::VOLUMES;
-        context
+        self.contexts.get(&id).copied().unwrap_or_default()
     }
 
     pub(super) const fn next_request(&mut self) -> RequestId {

@@ -97,7 +97,7 @@ impl Handover {
             return Err(ImportError::Mismatch { volume, read_only });
         }
         let root = record.session.root;
-        parts.env.level = record.level;
+        parts.env.level = parts.env.level.max(record.level);
         parts.env.continue_after(MessageId(record.last_message));
         parts.session.import(record.session);
         parts.regions.replace(record.regions);

@@ -253,7 +253,7 @@ impl Client {
         self.parts.requests.use_reliable_transport();
     }
 
-    /// From level 8, makes the client request changes of the region map instead of the whole map, and stop its lease frames
+    /// Makes the client request changes of the region map instead of the whole map, and stop its lease frames
     /// while it is unused. The driver must call [`Self::on_leader_change`].
     pub const fn minimise_idle_traffic(&mut self) {
         self.parts.env.minimises_idle_traffic = true;
@@ -269,7 +269,7 @@ impl Client {
     #[must_use]
     pub fn is_dormant(&self) -> bool {
         let parts = &self.parts;
-        parts.env.may_idle()
+        parts.env.minimises_idle_traffic
             && parts.session.live().is_some()
             && parts.requests.is_idle()
             && leaders::needs_no_frames(&parts.files)

@@ -9,7 +9,6 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::admin;
 use polyfs_schema::handover::SessionRecord;
 use polyfs_schema::ids::{Renewal, SessionId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Ino;
@@ -109,8 +108,6 @@ pub(super) struct Session {
     refusal: Option<WriterRefusal>,
     /// Whether the volume was exclusive at this session's last renewal; `None` before the first.
     is_exclusive: Option<bool>,
-    /// The feature level at the mount's last renewal.
-    renewed_level: Option<Level>,
     /// The session that the master knows to have no timeout (P21).
     patient: Option<SessionId>,
     attendance: Attendance,
@@ -139,7 +136,6 @@ impl Session {
             latest: None,
             refusal: None,
             is_exclusive: None,
-            renewed_level: None,
             patient: None,
             attendance: Attendance::new(),
             crashed: None,
@@ -158,15 +154,10 @@ impl Session {
 
     /// Whether this mount is the unfenced writer of an exclusive volume (P16); `None` until a renewal shows it.
     pub(super) fn is_sole_writer(&self, env: &Env) -> Option<bool> {
-        if env.config.read_only || env.level < Level::EXCLUSIVE_VOLUMES || self.is_denied() {
+        if env.config.read_only || self.is_denied() {
             return Some(false);
         }
         self.is_exclusive
-    }
-
-    /// Whether the regions log the end of this session, which may precede a rise of the feature level (P21).
-    pub(super) fn ends_with_courtesy(&self, env: &Env) -> bool {
-        self.renewed_level.unwrap_or(env.level) >= Level::COURTESY
     }
 
     /// Whether the master knows that the mount has no timeout.
@@ -274,7 +265,7 @@ impl Session {
             && !self.is_in_flight(Purpose::Map)
             && !self.is_in_flight(Purpose::MapChanges)
         {
-            match self.map_base.filter(|_| env.may_idle()) {
+            match self.map_base.filter(|_| env.minimises_idle_traffic) {
                 Some(version) => self.send(
                     env,
                     Purpose::MapChanges,
@@ -287,9 +278,7 @@ impl Session {
 
     fn report_patience(&mut self, env: &mut Env, session: SessionId) {
         // Sent once: if it is lost, that session only keeps deleted files for longer.
-        if let Some(crashed) = self.crashed.take().filter(|it| *it != session)
-            && env.level >= Level::COURTESY
-        {
+        if let Some(crashed) = self.crashed.take().filter(|it| *it != session) {
             let request = MasterRequest::SetPatient {
                 session: crashed,
                 is_patient: false,
@@ -297,7 +286,7 @@ impl Session {
             self.send(env, Purpose::Predecessor, request);
         }
         let is_patient = env.deadlines.timeout() == Duration::MAX && !env.config.read_only;
-        if is_patient != self.is_patient() && env.level >= Level::COURTESY {
+        if is_patient != self.is_patient() {
             let request = MasterRequest::SetPatient {
                 session,
                 is_patient,
@@ -306,7 +295,7 @@ impl Session {
         }
     }
 
-    /// States the epoch only when the master asks for it: the feature level known here may be out of date.
+    /// States the epoch only when the master asks for it.
     fn open_request(&self, env: &Env) -> MasterRequest {
         let (volume, nonce) = (env.config.volume.clone(), self.nonce);
         match self.refusal {
@@ -334,7 +323,7 @@ impl Session {
         let now = env.now.mono;
         self.in_flight.insert(message, (purpose, now));
         let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
-        if purpose == Purpose::Renew && env.may_idle() {
+        if purpose == Purpose::Renew && env.minimises_idle_traffic {
             self.renewal_timeout = now + timeout;
             env.timers.set(self.renewal_timeout, Wake::Renewal);
         } else {
@@ -460,7 +449,6 @@ impl Session {
                 if let Stage::Open(live) = &mut self.stage {
                     live.renewal = live.renewal.max(renewal);
                     self.is_exclusive = Some(env.volume_settings.has(Setting::Exclusive));
-                    self.renewed_level = Some(env.level);
                     let was_good = self.is_valid(env.now.mono);
                     self.confirmed(sent);
                     self.observe_map_version(env, map);

@@ -3,7 +3,6 @@
 //! The mount then reclaims its locks under its next session, and loses those that another mount has taken (P21).
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Refusal};
 
@@ -50,18 +49,12 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: boo
 
 /// How the mount can regain the locks of its session, which has ended.
 fn plan_reclaim(parts: &mut Parts) -> Option<Reclaim> {
-    let (session, env) = (&parts.session, &parts.env);
     let earlier = parts.locks.reclaim.take();
-    let is_unchecked = match &earlier {
-        Some(earlier) => !earlier.is_checked(),
-        None => session.is_sole_writer(env) != Some(false) && !session.ends_with_courtesy(env),
-    };
-    if is_unchecked {
-        return Some(Reclaim::default());
-    }
     // The regions never see a snapshot mount's locks.
-    let is_checked = env.level >= Level::COURTESY && env.era.snapshot().is_none();
-    let ended = session.latest().filter(|_| is_checked)?;
+    let ended = parts
+        .session
+        .latest()
+        .filter(|_| parts.env.era.snapshot().is_none())?;
     Some(Reclaim::after(ended, parts.locks.held(), earlier))
 }
 
@@ -120,14 +113,12 @@ pub(super) fn drive_reclaim(parts: &mut Parts) {
     let Some(mut reclaim) = parts.locks.reclaim.take() else {
         return;
     };
-    // A checked reclaim waits for the first renewal too: it decides the fate of dirty data whose lock was released.
-    let is_sole_writer = parts.session.is_sole_writer(&parts.env);
+    // It waits for the first renewal, which decides the fate of dirty data whose lock was released.
     let is_entitled =
-        is_sole_writer.map(|it| it || reclaim.is_checked() && !parts.session.is_denied());
+        (parts.session.is_sole_writer(&parts.env)).map(|it| it || !parts.session.is_denied());
     let starts = is_entitled == Some(true) && !reclaim.is_started();
-    let files = starts.then(|| reclaim.start(parts.locks.held()));
-    let is_refused =
-        is_entitled == Some(false) && (parts.session.is_denied() || !reclaim.is_started());
+    let files = starts.then(|| reclaim.start());
+    let is_refused = is_entitled == Some(false);
     if is_refused || reclaim.is_finished() {
         let is_lost = |ino| is_entitled != Some(true) || reclaim.is_lost(ino);
         lose_locks(parts, &is_lost, reclaim.is_any_lost())

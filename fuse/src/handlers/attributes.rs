@@ -7,7 +7,6 @@ use fuser::{Errno, INodeNo, ReplyAttr, TimeOrNow};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_page_cache::{self as cache, Access, Event, Report, Rollback};
 use polyfs_schema::attr::{Attr, FileKind, SetAttr, without_set_id};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Reply};
 
@@ -226,7 +225,7 @@ fn truncate(
 /// a write to a file with privileges, which is left to that write.
 fn set_nothing(cx: &Arc<Context>, caller: Caller, ino: Ino, reply: ReplyAttr) {
     let this = Arc::clone(cx);
-    let is_chown = cx.client.level() >= Level::VOLUMES && signals::waits_in(caller.tid, CHOWNS);
+    let is_chown = signals::waits_in(caller.tid, CHOWNS);
     cx.call(caller, Call::GetAttr { ino }, move |outcome| {
         let Ok(Reply::Attr(attr)) = outcome else {
             return reply.error(failure(outcome));

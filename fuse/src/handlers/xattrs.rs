@@ -9,7 +9,6 @@ use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 use polyfs_page_cache::{Event, Report};
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Outcome, Reply};
 
@@ -43,7 +42,7 @@ pub(crate) fn set(
         value,
         mode,
     };
-    if acl == Some(AclKind::Access) && cx.client.level() >= Level::VOLUMES {
+    if acl == Some(AclKind::Access) {
         set_access_acl(cx, request.into(), ino, call, reply);
     } else {
         cx.empty(request, call, reply);

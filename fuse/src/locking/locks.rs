@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, LockType, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
 use polyfs_client::diagnosis::IoCause;
-use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
+use polyfs_client::lock_layout::{self, LAST_BYTE};
 use polyfs_client::snapshot_numbers::is_virtual;
 use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
@@ -29,15 +29,6 @@ pub(crate) type OpenFile = (INodeNo, FileHandle);
 /// The fields of a `struct flock`: first byte, last byte, type and process.
 type Fields = (u64, u64, LockType, u32);
 
-/// The flock(2) state of an open file.
-#[derive(Clone, Copy, Debug)]
-struct Flock {
-    /// Fixed by the first call, so that a lock is converted and freed where it was taken.
-    layout: LockLayout,
-    /// Whether the last call may have left a lock.
-    held: bool,
-}
-
 /// The lock requests of one mount.
 pub(crate) struct Locks {
     client: ClientHandle,
@@ -46,12 +37,13 @@ pub(crate) struct Locks {
     conflicts: Arc<Conflicts>,
     numbers: Numbers,
     lockers: LockOwners,
-    flocks: Mutex<SortedMap<Handle, Flock>>,
+    /// The open files that have used flock(2), and whether the last call may have left a lock.
+    flocks: Mutex<SortedMap<Handle, bool>>,
     /// SETLKW requests without a reply, by their IDs.
     waits: Arc<Mutex<SortedMap<u64, LockWait>>>,
 }
 
-/// The owner of an independent flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs
+/// The owner of a flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs
 /// are encrypted 64-bit values, so they do not collide with a counter in practice.
 const fn flock_owner(file: OpenFile) -> LockOwner {
     LockOwner(file.1.0)
@@ -89,12 +81,11 @@ impl Locks {
         let Some(lock) = convert::lock_range(start, end, typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
-        let layout = self.layout();
-        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        let wanted = self.wanted(caller, file, by, lock_layout::fcntl(lock));
         self.conflicts.test(wanted, move |outcome| match outcome {
             Ok(Reply::Lock(None)) => reply.locked(start, end, LockType::Unlock, 0),
             Ok(Reply::Lock(Some(held))) => {
-                let held = layout.reported(held);
+                let held = lock_layout::reported(held);
                 reply.locked(
                     held.start,
                     held.end,
@@ -121,12 +112,11 @@ impl Locks {
             return;
         };
         self.lockers.locks(file, by);
-        let layout = self.layout();
         let Some(lock) = convert::lock_range(start, end, typ, pid) else {
-            let unlock = self.unlock(file, by, layout.fcntl_unlock(start, end));
+            let unlock = self.unlock(file, by, lock_layout::fcntl_unlock(start, end));
             return self.requests.call(caller, unlock, done);
         };
-        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        let wanted = self.wanted(caller, file, by, lock_layout::fcntl(lock));
         self.conflicts
             .acquire(wanted, wait, self.revalidating(wanted, done));
     }
@@ -182,19 +172,12 @@ impl Locks {
         let Some(finish) = self.admit(caller, file, waiting, reply) else {
             return;
         };
-        let before = self.note_flock(file, false);
-        let by = match before.layout {
-            LockLayout::Independent => flock_owner(file),
-            LockLayout::Combined => {
-                self.lockers.locks(file, by);
-                by
-            }
-        };
+        let (was_held, by) = (self.note_flock(file, false), flock_owner(file));
         let unlock = self.unlock(file, by, (0, LAST_BYTE));
         let Some(lock) = convert::lock_range(0, LAST_BYTE, typ, pid) else {
             return self.requests.call(caller, unlock, finish);
         };
-        let wanted = self.wanted(caller, file, by, before.layout.flock(lock.kind, pid));
+        let wanted = self.wanted(caller, file, by, lock_layout::flock(lock.kind, pid));
         let (this, finish) = (Arc::clone(self), self.revalidating(wanted, finish));
         let done = move |outcome: Outcome| {
             if outcome != Err(FsError::WouldBlock) {
@@ -202,7 +185,7 @@ impl Locks {
             }
             finish(outcome);
         };
-        if before.held {
+        if was_held {
             self.convert_flock(wanted, unlock, wait, done);
         } else {
             self.conflicts.acquire(wanted, wait, done);
@@ -243,10 +226,10 @@ impl Locks {
 
     /// The state for the next worker. Only lock waits may be in progress.
     pub(crate) fn export(&self) -> LockState {
-        let flock = |(handle, flock): (&Handle, &Flock)| FlockState {
+        let flock = |(handle, held): (&Handle, &bool)| FlockState {
             handle: handle.0,
-            independent: flock.layout == LockLayout::Independent,
-            held: flock.held,
+            independent: true,
+            held: *held,
         };
         let closing = self.conflicts.closing_files().into_iter();
         LockState {
@@ -265,20 +248,8 @@ impl Locks {
             self.lockers
                 .locks((INodeNo(ino), FileHandle(file)), LockOwner(owner));
         }
-        for &FlockState {
-            handle,
-            independent,
-            held,
-        } in &state.flocks
-        {
-            let layout = if independent {
-                LockLayout::Independent
-            } else {
-                LockLayout::Combined
-            };
-            self.flocks
-                .lock()
-                .insert(Handle(handle), Flock { layout, held });
+        for flock in state.flocks.iter().filter(|it| it.independent) {
+            self.flocks.lock().insert(Handle(flock.handle), flock.held);
         }
         for &(ino, handle) in &state.closing {
             self.conflicts
@@ -307,15 +278,9 @@ impl Locks {
             });
     }
 
-    /// Records whether an open file may hold a flock; returns its previous state.
-    fn note_flock(&self, file: OpenFile, held: bool) -> Flock {
-        let first = Flock {
-            layout: self.layout(),
-            held: false,
-        };
-        let mut flocks = self.flocks.lock();
-        let flock = flocks.entry(handle(file.1)).or_insert(first);
-        std::mem::replace(flock, Flock { held, ..*flock })
+    /// Records whether an open file may hold a flock; returns whether it did before.
+    fn note_flock(&self, file: OpenFile, held: bool) -> bool {
+        self.flocks.lock().insert(handle(file.1), held) == Some(true)
     }
 
     /// FLUSH: a process closed one descriptor.
@@ -339,8 +304,7 @@ impl Locks {
         if self.may_own_locks(file) {
             self.conflicts.releasing((ino, handle));
         }
-        let flock = self.flocks.lock().remove(&handle);
-        let has_flock_owner = flock.is_some_and(|flock| flock.layout == LockLayout::Independent);
+        let has_flock_owner = self.flocks.lock().remove(&handle).is_some();
         let release = move |owner: Option<vfs::LockOwner>| Call::Release { ino, handle, owner };
         let (requests, conflicts) = (Arc::clone(&self.requests), Arc::clone(&self.conflicts));
         let done = move |_| {
@@ -364,16 +328,7 @@ impl Locks {
     }
 
     fn may_own_locks(&self, file: OpenFile) -> bool {
-        self.lockers.has_locked(file)
-            || self
-                .flocks
-                .lock()
-                .get(&handle(file.1))
-                .is_some_and(|flock| flock.held)
-    }
-
-    fn layout(&self) -> LockLayout {
-        LockLayout::at(self.client.level())
+        self.lockers.has_locked(file) || self.flocks.lock().get(&handle(file.1)) == Some(&true)
     }
 
     fn wanted(&self, caller: Caller, file: OpenFile, by: LockOwner, lock: LockRange) -> Wanted {

@@ -73,7 +73,6 @@ pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Featur
         InitFlags::FUSE_FLOCK_LOCKS,
         InitFlags::FUSE_CACHE_SYMLINKS,
         InitFlags::FUSE_EXPORT_SUPPORT,
-        // Also below feature level 4, which may be raised while this is mounted.
         InitFlags::FUSE_POSIX_ACL,
         InitFlags::FUSE_DONT_MASK,
         // Regions drop privileges with every change of content or owner; without it each write asks for an xattr.

@@ -99,6 +99,7 @@ pub(crate) struct LockState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FlockState {
     pub(crate) handle: u64,
+    /// False if a worker of release 0.4.0 did not know the feature level yet. Its flock then covers the whole file.
     pub(crate) independent: bool,
     pub(crate) held: bool,
 }

@@ -119,7 +119,7 @@ impl Worker {
     /// Follows a suspended worker of the same generation, with its client and its [`Handover::queue`].
     ///
     /// # Errors
-    /// If this build lacks a capability that the mount uses. The suspended worker can then resume.
+    /// If this build lacks a capability that the mount uses, or could not release a lock. The suspended worker can then resume.
     pub fn adopt(
         client: &ClientHandle,
         connection: Connection,
@@ -127,6 +127,16 @@ impl Worker {
         record: &Record,
         queue: OwnedFd,
     ) -> io::Result<Self> {
+        if record
+            .locks
+            .flocks
+            .iter()
+            .any(|it| it.held && !it.independent)
+        {
+            return Err(io::Error::other(
+                "a program holds a flock that it took before the mount knew the feature level; reload again after it has closed the file",
+            ));
+        }
         let cx = Context::start(client, connection.info.root)?;
         let mut worker = Self::attach(cx, connection, queue, generation, Some(record))?;
         worker.has_stale_facts = !record.keeps_facts;

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::Name;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{NAME_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use polyfs_schema::request::{MetaOp, MetaQuery};
 use polyfs_schema::vfs::{Call, Reply};
@@ -356,11 +355,6 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
 #[expect(clippy::wildcard_enum_match_arm, reason = "`call` has sorted them")]
 fn xattr_call(parts: &mut Parts, id: CallId, call: Call) {
     match call {
-        Call::SetXattr { name, .. } | Call::RemoveXattr { name, .. }
-            if parts.env.level < Level::VOLUMES && AclKind::of_xattr(&name).is_some() =>
-        {
-            replies::send(&mut parts.content_context(), id, Err(FsError::Unsupported));
-        }
         Call::GetXattr { ino, name } => {
             if let Some(kind) = AclKind::of_xattr(&name) {
                 let now = parts.env.now.mono;

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::time::Instant;
@@ -127,7 +126,6 @@ pub(crate) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, route: Option<
         return;
     };
     let mut cx = OpContext {
-        level: parts.env.level,
         root: parts.session.live().map(|live| live.root),
         hints: &mut parts.metadata.hints,
         rng: &mut parts.env.rng,
@@ -473,7 +471,6 @@ pub(crate) fn on_orphan_query(parts: &mut Parts, inos: Vec<Ino>) {
 pub(crate) fn report_volume(parts: &mut Parts) {
     if let Some(volume) = parts.env.volume
         && (parts.session.is_sole_writer(&parts.env) == Some(true) || parts.session.is_patient())
-        && parts.env.level >= Level::WRITER_VOLUME_REPORTS
         && parts.unmount == Unmount::No
     {
         for place in leaders::take_uninformed(&mut parts.files) {
@@ -500,10 +497,8 @@ fn report_orphans(parts: &mut Parts) {
         handles::forget_orphans(&mut parts.content_context(), &inos);
         let told = Continuation::OrphansReported(inos.clone());
         let report = match parts.env.volume {
-            Some(volume) if parts.env.level >= Level::VOLUME_ORPHANS => {
-                MetaOp::NotOpenIn { inos, volume }
-            }
-            _ => MetaOp::NotOpen { inos },
+            Some(volume) => MetaOp::NotOpenIn { inos, volume },
+            None => MetaOp::NotOpen { inos },
         };
         start(parts, told, Single::op(report));
     }

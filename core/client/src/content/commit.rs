@@ -8,7 +8,6 @@ use bytes::Bytes;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
-use polyfs_schema::level::Level;
 use polyfs_schema::open_tail::TailId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
@@ -24,7 +23,7 @@ use super::inode::{Content, Reservation};
 use super::job::{Failed, Finish, Job};
 use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
-use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, drop_serials, join, merge_allocations};
+use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join, merge_allocations};
 use super::prefetch_state::Head;
 use super::queued::ContentCall;
 use super::scatter::write_op;
@@ -107,11 +106,7 @@ fn data_op(
 
 /// Starts a job. The file must have none.
 pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
-    if cx.env.level < Level::TAIL_CLEARS {
-        drop_serials(&mut plan);
-    } else if cx.env.level >= Level::SCATTERED_WRITES {
-        merge_allocations(&mut plan);
-    }
+    merge_allocations(&mut plan);
     let file = cx.files.file(ino);
     assert!(file.job.is_none(), "a file has one job at a time");
     debug_assert!(
@@ -121,8 +116,6 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         "content changes only under the exclusive lease (P8)"
     );
     debug_assert!(!file.lease.mapping, "a job needs the whole chunk map");
-    // These writes may reach a newer leader than the one that served earlier reads.
-    file.content.led.clear();
     file.content.head = Head::Absent;
     borrowed::unshare_first(file, &mut plan);
     let append = tail::appended_by(&plan);
@@ -141,9 +134,8 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
         Finish::Call(_) => Pipeline::default(),
     };
-    let combines = cx.env.level >= Level::SCATTERED_WRITES
-        && matches!(finish, Finish::WriteBack(_))
-        && !core::mem::take(&mut file.back.separates_chunks);
+    let combines =
+        matches!(finish, Finish::WriteBack(_)) && !core::mem::take(&mut file.back.separates_chunks);
     file.job = Some(Job {
         plan,
         pipeline,
@@ -232,7 +224,7 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         }
         if running.is_pipelining
             && running.op.is_none()
-            && let Some(change) = running.pipeline.next_change(content, cx.env.level)
+            && let Some(change) = running.pipeline.next_change(content)
         {
             return submit_change(cx, ino, fence, change);
         }
@@ -275,7 +267,7 @@ fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: Co
             effects,
             follow_up: None,
         }))
-    } else if cx.env.level >= Level::VOLUMES {
+    } else {
         let effects = effects::of(cx.files.file(ino), &change);
         MetaOp::TrackedContent {
             ino,
@@ -283,8 +275,6 @@ fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: Co
             change,
             effects,
         }
-    } else {
-        MetaOp::Content { ino, fence, change }
     };
     send::submit(
         &mut cx.request_context(),

@@ -7,7 +7,6 @@
 use alloc::collections::VecDeque;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{ChunkRange, ContentOp};
@@ -36,9 +35,7 @@ pub(super) fn enqueue(
     (target, handle): (Ino, Handle),
     (offset, len): (u64, u64),
 ) {
-    let checked = if cx.env.level < Level::BATCHES {
-        Err(FsError::Unsupported)
-    } else if offset.saturating_add(len) > FILE_BYTES_MAX {
+    let checked = if offset.saturating_add(len) > FILE_BYTES_MAX {
         Err(FsError::TooLarge)
     } else if source.ino == target && source.offset.abs_diff(offset) < len {
         Err(FsError::Invalid)

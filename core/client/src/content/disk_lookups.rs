@@ -6,7 +6,6 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ClusterId;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{LeaseKind, RequestBody};
 use polyfs_schema::time::Instant;
@@ -150,7 +149,6 @@ pub(super) fn settled_version(
         return None;
     }
     let attr = file.content.attr.as_ref()?;
-    // Older mounts can return a lease without a fence although the chunks are ahead of the inode.
-    (env.level >= Level::ERASURE && file.allows(LeaseKind::Shared, env.now.mono))
+    file.allows(LeaseKind::Shared, env.now.mono)
         .then(|| FileVersion::new(cluster, env.era.snapshot_era(), attr, file.content.number))
 }

@@ -1,7 +1,6 @@
 //! Decides whether the last request of a write-back carries a change of attributes, waits for a follow-up, or is sent alone.
 
 use polyfs_schema::attr::SetAttr;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseKind;
 
@@ -19,11 +18,7 @@ pub(super) fn on_submitted(cx: &mut ContentContext<'_>, ino: Ino) {
     let may_be_joined =
         is_unawaited(file) || matches!(file.queue.front(), Some(ContentCall::SetAttr { .. }));
     // A full disk refuses a batch as a whole.
-    if may_be_joined
-        && is_last_step(file)
-        && cx.env.level >= Level::BATCHES
-        && !cx.session.is_low_on_space()
-    {
+    if may_be_joined && is_last_step(file) && !cx.session.is_low_on_space() {
         batching::linger(cx.requests, cx.env, ino, cx.regions.spans_regions(ino));
         advance(cx, ino);
     }

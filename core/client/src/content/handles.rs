@@ -2,7 +2,6 @@
 
 use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Grant, LeaseKind};
@@ -83,10 +82,7 @@ pub(crate) fn open_dir(cx: &mut ContentContext<'_>, call: CallId, ino: Ino) {
 pub(crate) fn open_file(cx: &mut ContentContext<'_>, call: CallId, ino: Ino, flags: OpenFlags) {
     if cx.files.reporting_orphans.contains(&ino) {
         // A temporary file may have been linked since the leader listed it as an orphan.
-        if cx.env.level >= Level::VOLUMES {
-            return cx.files.parked_opens.push((call, ino, flags));
-        }
-        return replies::send(cx, call, Err(FsError::Stale));
+        return cx.files.parked_opens.push((call, ino, flags));
     }
     cx.metadata.hints.open_predictor.opened(ino, flags.write);
     if lease_for(flags) == LeaseKind::Shared {

@@ -42,10 +42,6 @@ pub(super) struct Content {
     pub(super) mtime: Timestamp,
     /// The latest mtime that any program, on any mount, may have observed.
     pub(super) seen: Timestamp,
-    /// The terms of data region leaders that have confirmed a read index under this lease. A local write clears them,
-    /// because it may reach a newer leader.
-    pub(super) led: SortedMap<GroupId, u64>,
-    /// Replaces `led` from level 5.
     pub(super) positions: ReadPositions,
     pub(super) head: Head,
     /// The inode has no `security.capability` at this change number.

@@ -283,7 +283,7 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
     }
     suspect_unresponsive(cx);
     let is_suspicious = cx.files.leaders.led.values().any(|led| led.suspected);
-    if cx.env.may_idle()
+    if cx.env.minimises_idle_traffic
         && !is_suspicious
         && cx.files.leaders.dormancy.is_unused(now)
         && has_no_work(cx)

@@ -34,10 +34,6 @@ pub(super) struct PendingRead {
     /// The error came from a region, not from a timeout.
     pub(super) told: bool,
     pub(super) lost: bool,
-    /// The leaders that answered, and their terms.
-    pub(super) led: Vec<(GroupId, u64)>,
-    /// No job was running when it began, and none starts before it ends.
-    pub(super) alone: bool,
 }
 
 impl PendingRead {

@@ -7,7 +7,6 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::Timestamp;
@@ -131,10 +130,10 @@ impl Pipeline {
     }
 
     /// The next metadata operation. None may be in flight.
-    pub(super) fn next_change(&mut self, content: &Content, level: Level) -> Option<ContentOp> {
+    pub(super) fn next_change(&mut self, content: &Content) -> Option<ContentOp> {
         let change = match self.allocated_last {
-            true => self.commit().or_else(|| self.allocation(content, level)),
-            false => self.allocation(content, level).or_else(|| self.commit()),
+            true => self.commit().or_else(|| self.allocation(content)),
+            false => self.allocation(content).or_else(|| self.commit()),
         }?;
         self.allocated_last = self.committing.is_none();
         Some(change)
@@ -149,7 +148,7 @@ impl Pipeline {
         self.batches.is_empty()
     }
 
-    fn allocation(&mut self, content: &Content, level: Level) -> Option<ContentOp> {
+    fn allocation(&mut self, content: &Content) -> Option<ContentOp> {
         if self.allocations.is_empty() {
             let mut chunks = Vec::new();
             for batch in self.batches.iter_mut().filter(|batch| !batch.is_planned) {
@@ -157,9 +156,7 @@ impl Pipeline {
                 batch.is_planned = true;
             }
             plan::allocate(content, &chunks, &mut self.allocations);
-            if level >= Level::SCATTERED_WRITES {
-                plan::merge_allocations(&mut self.allocations);
-            }
+            plan::merge_allocations(&mut self.allocations);
         }
         match self.allocations.pop_front()? {
             Step::Content(change) => Some(change),

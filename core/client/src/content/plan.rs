@@ -192,23 +192,7 @@ pub(super) fn carry_out_cut(content: &Content, end: u64, plan: &mut Plan) {
     plan.push_back(Step::Content(ContentOp::TailCleared { size: cut, serial }));
 }
 
-/// Replaces the steps that need feature level 8 with their earlier forms, which have no serial.
-pub(super) fn drop_serials(plan: &mut Plan) {
-    for step in plan {
-        if let Step::Content(op) = step
-            && let ContentOp::TailCleared { size, .. } = *op
-        {
-            *op = ContentOp::CutDone { size };
-        } else if let Step::Data(pieces) = step
-            && let Some(Piece { what, .. }) = pieces.front_mut()
-            && let PieceWhat::ClearTail(offset, len, _) = *what
-        {
-            *what = PieceWhat::Zero(offset, len);
-        }
-    }
-}
-
-/// Merges consecutive allocations, which must ascend. It needs feature level 9.
+/// Merges consecutive allocations, which must ascend.
 pub(super) fn merge_allocations(plan: &mut Plan) {
     let mut steps = core::mem::take(plan);
     while !steps.is_empty() {

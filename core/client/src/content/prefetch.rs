@@ -6,7 +6,6 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Name;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
 use polyfs_schema::request::{
@@ -39,12 +38,11 @@ const NAME_BYTES: usize = 128;
 
 /// A file or directory is being opened for reading, or listed from its start.
 pub(crate) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
-    if cx.env.level >= Level::BATCHES
-        && cx
-            .metadata
-            .hints
-            .walk_predictor
-            .opened(cx.env.now.mono, ino)
+    if cx
+        .metadata
+        .hints
+        .walk_predictor
+        .opened(cx.env.now.mono, ino)
     {
         request_predicted(cx);
     }
@@ -53,8 +51,7 @@ pub(crate) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
 /// A lookup of a file needed a query, and no open is expected to follow.
 pub(crate) fn on_stat_miss(cx: &mut ContentContext<'_>, dir: Ino) {
     let now = cx.env.now.mono;
-    if cx.env.level < Level::PAGED_PREFETCH
-        || cx.regions.spans_regions(dir)
+    if cx.regions.spans_regions(dir)
         || cx.files.prefetch.free_bytes() < LISTING_BYTES
         || !cx.session.is_valid(now)
     {
@@ -165,13 +162,8 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
             .cached_response(cx.regions, cx.session, cx.env, &list)
             .is_none()
         {
-            let query = match cx.env.level >= Level::PAGED_PREFETCH {
-                true => MetaQuery::PrefetchEntries {
-                    dir,
-                    after: Cookie::DOT_DOT,
-                },
-                false => MetaQuery::PrefetchDir { dir },
-            };
+            let after = Cookie::DOT_DOT;
+            let query = MetaQuery::PrefetchEntries { dir, after };
             submit(
                 cx,
                 Target::Listing(dir),
@@ -319,16 +311,8 @@ fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
     }
     let (size, fence) = (file.content.size, file.content.attr.as_ref()?.fence);
     let end = head_end(size);
-    let (_, len, query) = read::chunk_queries(
-        file,
-        cx.regions,
-        &cx.files.positions,
-        cx.env.level,
-        fence,
-        0,
-        end,
-    )
-    .pop()?;
+    let (_, len, query) =
+        read::chunk_queries(file, cx.regions, &cx.files.positions, fence, 0, end).pop()?;
     (near(len) <= cx.files.prefetch.window()).then_some((near(len), query))
 }
 

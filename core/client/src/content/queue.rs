@@ -329,10 +329,7 @@ pub(crate) fn on_read_response(
     };
     reading.outstanding -= 1;
     match answer {
-        Answer::Data(Ok(reply)) => {
-            if let (DataReply::Read { term }, Some(route)) = (reply, &route) {
-                reading.led.push((route.group, term));
-            }
+        Answer::Data(Ok(_)) => {
             let mut payload = route.map(|route| route.payload).unwrap_or_default();
             let part = &mut reading.parts[part];
             payload.truncate(part.len);

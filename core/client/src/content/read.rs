@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{ClusterId, Fence};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
@@ -29,7 +28,6 @@ pub(super) fn chunk_queries(
     file: &FileState,
     regions: &RegionMap,
     confirmed: &ConfirmedPositions,
-    level: Level,
     fence: Fence,
     from: u64,
     to: u64,
@@ -50,37 +48,22 @@ pub(super) fn chunk_queries(
             let group = regions
                 .find(Space::Data, chunk.place())
                 .map(|line| line.group);
-            let led = group.and_then(|group| {
-                let term = *content.led.get(&group)?;
-                Some(Leadership { group, term })
-            });
             let small = |value: u64| u32::try_from(value).expect("within a chunk");
             let (offset, len, absent_is_hole) =
                 (small(at % CHUNK_BYTES), small(end - at), !written);
-            let query = if level >= Level::BATCHES {
-                DataQuery::ReadAt {
-                    read: ChunkRead {
-                        chunk,
-                        fence,
-                        offset,
-                        len,
-                        absent_is_hole,
-                    },
-                    position: group.and_then(|group| {
-                        content
-                            .positions
-                            .for_read(confirmed, (group, chunk.place()), &(at..end))
-                    }),
-                }
-            } else {
-                DataQuery::Read {
+            let query = DataQuery::ReadAt {
+                read: ChunkRead {
                     chunk,
                     fence,
                     offset,
                     len,
                     absent_is_hole,
-                    led,
-                }
+                },
+                position: group.and_then(|group| {
+                    content
+                        .positions
+                        .for_read(confirmed, (group, chunk.place()), &(at..end))
+                }),
             };
             parts.push((at, end - at, query));
         }
@@ -119,15 +102,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, mut call: ContentCall
     let len = usize::try_from(end.saturating_sub(offset)).expect("at most a u32");
     let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
     let from = offset.max(head.as_ref().map_or(0, |head| head.len() as u64));
-    let parts = chunk_queries(
-        file,
-        cx.regions,
-        &cx.files.positions,
-        cx.env.level,
-        fence,
-        from,
-        end,
-    );
+    let parts = chunk_queries(file, cx.regions, &cx.files.positions, fence, from, end);
     let version = cx.files.disk.version(cx.env, file);
     let reading = PendingRead {
         ino,
@@ -152,8 +127,6 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, mut call: ContentCall
         failed: None,
         told: false,
         lost: false,
-        led: Vec::new(),
-        alone: file.job.is_none(),
     };
     file.reads += 1;
     cx.files.reads.insert(id, reading);
@@ -217,9 +190,6 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
     if file.job.is_none() && !reading.parts.is_empty() {
         // Write-back, truncation and recalls wait for reads.
         file.saved = now;
-    }
-    if reading.alone {
-        file.content.led.extend(reading.led.iter().copied());
     }
     for part in &reading.parts {
         cx.files.disk.store(part.store_as, &part.bytes);

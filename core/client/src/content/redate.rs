@@ -5,7 +5,6 @@
 
 use core::time::Duration;
 
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseKind;
 
@@ -21,7 +20,7 @@ pub(super) fn holds_up(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall
         call,
         ContentCall::Write { .. } | ContentCall::Allocate { .. } | ContentCall::CopyTo(_)
     );
-    if !sets_mtime || cx.env.level < Level::CLOCK_CORRECTION {
+    if !sets_mtime {
         return false;
     }
     let now = cx.env.now;

@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseKind;
@@ -251,11 +250,10 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     file.back.group_commit.on_started(now);
     let upto = file.back.writes;
     // An overwrite in a sparse file may fill a hole, which its commit must report.
-    let may_fill = cx.env.level >= Level::VOLUMES
-        && file
-            .content
-            .latest()
-            .is_some_and(|attr| attr.allocated < attr.size);
+    let may_fill = file
+        .content
+        .latest()
+        .is_some_and(|attr| attr.allocated < attr.size);
     let may_defer_times =
         !may_fill && !file.tail.is_open() && file.times_within(file.times_behind());
     let first = file
@@ -264,8 +262,7 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
         .pieces()
         .next()
         .map(|(offset, _)| offset);
-    if cx.env.level >= Level::BATCHES
-        && file.content.size > INLINE_BYTES_MAX as u64
+    if file.content.size > INLINE_BYTES_MAX as u64
         && first.is_some_and(|offset| offset < CHUNK_BYTES)
         && file.allows(LeaseKind::Exclusive, now)
     {
@@ -287,7 +284,7 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
 /// How the next write-back may use the file's tail (P17).
 fn tail_use(file: &FileState, env: &Env, has_space: bool) -> TailUse {
     let back = &file.back;
-    if env.level < Level::OPEN_TAILS || file.lease.failed {
+    if file.lease.failed {
         TailUse::Avoid
     } else if back.exact > back.committed
         || file.lease.recall.is_some()

@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::deferred::{AHEAD_ENTRIES_MAX, AcquiredDir, DeferredOp};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::PREFETCH_ENTRIES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{Answer, MetaQuery, MetaReply, RequestBody};
@@ -21,11 +20,7 @@ pub(super) fn request(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     let (now, leases) = (cx.env.now.mono, &layer.leases);
     let is_pending = |dir| leases.covers(dir) || leases.acquiring.contains_key(&dir);
     let count = layer.credits.available(now, is_pending);
-    if count == 0
-        || cx.env.level < Level::LEASES_AHEAD
-        || !layer.is_enabled(cx)
-        || leases.is_abandoning()
-    {
+    if count == 0 || !layer.is_enabled(cx) || leases.is_abandoning() {
         return;
     }
     let (mut dirs, mut entries, mut group) = (Vec::new(), 0, None);

@@ -5,7 +5,6 @@ use core::time::Duration;
 use polyfs_collections::SortedSet;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Ino;
 use polyfs_schema::queue_log::QueueSender;
@@ -78,8 +77,7 @@ pub(crate) struct Deferral {
 }
 
 pub(super) fn is_configured(env: &Env) -> bool {
-    env.level >= Level::BATCHES
-        && (env.forces_deferral || env.volume_settings.has(Setting::DeferredMetadata))
+    env.forces_deferral || env.volume_settings.has(Setting::DeferredMetadata)
 }
 
 impl Deferral {

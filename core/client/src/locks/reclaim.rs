@@ -1,7 +1,6 @@
 //! A mount's progress in taking its locks again under a new session (P21).
 //!
-//! Each file has one request in flight, and regains all of its locks or none. Below level 10 the regions cannot tell whether
-//! another mount had a lock meanwhile, so only the writer of an exclusive volume reclaims, with ordinary lock requests.
+//! Each file has one request in flight, and regains all of its locks or none.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -20,23 +19,17 @@ use super::delegations::Delegations;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The most sessions that a request names. More end during one reclaim only if a region is unavailable throughout.
 const PREVIOUS_MAX: usize = 64;
-/// Below level 10, a conflict does not name its holder, which is the mount's own previous session until the region has recorded its end.
-/// Attempts are counted rather than time, so that another outage does not use them up.
-const REFUSALS_MAX: u32 = 50;
 
 #[derive(Debug, Default)]
 struct File {
     locks: Vec<(LockOwner, LockRange)>,
-    /// The region holds this many of them, counted from the first.
-    granted: usize,
-    refusals: u32,
     is_in_flight: bool,
 }
 
-/// The locks to reclaim. The default is that of a cluster below level 10, before the new session is confirmed.
+/// The locks to reclaim.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
-    /// The sessions that have ended since the mount last had all its locks. Empty below level 10.
+    /// The sessions that have ended since the mount last had all its locks.
     previous: Vec<SessionId>,
     is_started: bool,
     pending: SortedMap<Ino, File>,
@@ -65,35 +58,20 @@ impl Reclaim {
             reclaim.previous.remove(PREVIOUS_MAX / 2);
         }
         reclaim.previous.push(ended);
-        reclaim.add(held);
+        for (ino, owner, lock) in held {
+            let file = reclaim.pending.entry(ino).or_default();
+            file.locks.push((owner, lock));
+        }
         for (ino, file) in earlier.pending {
             reclaim.pending.entry(ino).or_default().locks = file.locks;
         }
         reclaim
     }
 
-    /// Whether the regions check the locks, so that the mount need not be the sole writer.
-    pub(crate) const fn is_checked(&self) -> bool {
-        !self.previous.is_empty()
-    }
-
-    /// Returns the files to reclaim. Below level 10 those are the ones with locks `held` now.
-    pub(crate) fn start(
-        &mut self,
-        held: impl Iterator<Item = (Ino, LockOwner, LockRange)>,
-    ) -> Vec<Ino> {
+    /// Returns the files to reclaim.
+    pub(crate) fn start(&mut self) -> Vec<Ino> {
         self.is_started = true;
-        if !self.is_checked() {
-            self.add(held);
-        }
         self.pending.keys().copied().collect()
-    }
-
-    fn add(&mut self, held: impl Iterator<Item = (Ino, LockOwner, LockRange)>) {
-        for (ino, owner, lock) in held {
-            let file = self.pending.entry(ino).or_default();
-            file.locks.push((owner, lock));
-        }
     }
 
     pub(crate) const fn is_started(&self) -> bool {
@@ -128,32 +106,14 @@ impl Reclaim {
             .get_mut(&ino)
             .filter(|it| self.is_started && !it.is_in_flight)?;
         file.is_in_flight = true;
-        if !self.previous.is_empty() {
-            let locks = file.locks.iter();
-            return Some(MetaOp::ReclaimLocks {
-                ino,
-                previous: self.previous.clone(),
-                locks: locks
-                    .map(|&(owner, range)| HeldLock { owner, range })
-                    .collect(),
-                delegate: delegations.request(ino),
-            });
-        }
-        if self.lost.contains(&ino) {
-            let (owner, LockRange { start, end, .. }) = file.locks[file.granted - 1];
-            return Some(MetaOp::Unlock {
-                ino,
-                owner,
-                start,
-                end,
-            });
-        }
-        let (owner, lock) = file.locks[file.granted];
-        Some(MetaOp::SetLock {
+        let locks = file.locks.iter();
+        Some(MetaOp::ReclaimLocks {
             ino,
-            owner,
-            lock,
-            delegate: None,
+            previous: self.previous.clone(),
+            locks: locks
+                .map(|&(owner, range)| HeldLock { owner, range })
+                .collect(),
+            delegate: delegations.request(ino),
         })
     }
 
@@ -162,33 +122,18 @@ impl Reclaim {
         // The requests of an interrupted reclaim end before this one starts.
         let file = self.pending.get_mut(&ino).filter(|it| it.is_in_flight)?;
         file.is_in_flight = false;
-        if !self.previous.is_empty() {
-            if *answer == Answer::Meta(Err(FsError::WouldBlock)) {
-                return Some(RETRY_INTERVAL);
-            }
-            // Another mount may have taken the lock of a file that is gone, and deleted it.
-            if !matches!(answer, Answer::Meta(Ok(_))) {
-                self.lost.insert(ino);
-            }
-            if !matches!(
-                answer,
-                Answer::Meta(Ok(_) | Err(FsError::NotFound | FsError::Busy))
-            ) {
-                self.taken.insert(ino);
-            }
-        } else if self.lost.contains(&ino) {
-            file.granted -= 1;
-        } else if matches!(answer, Answer::Meta(Ok(_) | Err(FsError::NotFound))) {
-            // No other mount can delete a file of an exclusive volume.
-            file.granted += 1;
-        } else if file.refusals < REFUSALS_MAX {
-            file.refusals += 1;
+        if *answer == Answer::Meta(Err(FsError::WouldBlock)) {
             return Some(RETRY_INTERVAL);
-        } else {
+        }
+        // Another mount may have taken the lock of a file that is gone, and deleted it.
+        if !matches!(answer, Answer::Meta(Ok(_))) {
             self.lost.insert(ino);
         }
-        if (1..file.locks.len()).contains(&file.granted) {
-            return Some(Duration::ZERO);
+        if !matches!(
+            answer,
+            Answer::Meta(Ok(_) | Err(FsError::NotFound | FsError::Busy))
+        ) {
+            self.taken.insert(ino);
         }
         self.pending.remove(&ino);
         None

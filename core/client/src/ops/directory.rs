@@ -5,7 +5,6 @@ use core::time::Duration;
 
 use polyfs_schema::attr::{Attr, FileKind, Name, NewInode};
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use polyfs_schema::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::vfs::{DirEntry, Reply};
@@ -60,8 +59,7 @@ impl Make {
     /// Whether the entry's region places the new directory. The top level is scattered, to spread load.
     fn stays_with_parent(&self, cx: &OpContext<'_>, salt: Salt) -> bool {
         let place = NameHash::of(salt, &self.name).place(self.dir);
-        cx.level >= Level::BATCHES
-            && self.draws == 0
+        self.draws == 0
             && !cx.hints.scatters_dirs
             && cx.root != Some(self.dir)
             && cx.regions.has_spare_buckets(place)
@@ -78,7 +76,7 @@ impl Make {
             };
             home = Some((ino, Salt(cx.rng.next())));
         }
-        let (name, mut new) = (self.name.clone(), self.new.clone());
+        let (name, new) = (self.name.clone(), self.new.clone());
         let Self {
             dir,
             exclusive,
@@ -87,9 +85,6 @@ impl Make {
             ..
         } = *self;
         let op = if self.temporary && name.is_empty() {
-            if cx.level < Level::VOLUMES {
-                return Next::fail(FsError::Unsupported);
-            }
             MetaOp::MakeTemporary {
                 dir,
                 salt,
@@ -98,7 +93,7 @@ impl Make {
                 linkable: !exclusive,
                 lease,
             }
-        } else if new.mode & umask != 0 && cx.level >= Level::VOLUMES {
+        } else if new.mode & umask != 0 {
             MetaOp::MakeWithUmask {
                 dir,
                 salt,
@@ -110,7 +105,6 @@ impl Make {
                 umask,
             }
         } else {
-            new.mode &= !umask;
             MetaOp::Make {
                 dir,
                 salt,

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
 use polyfs_schema::time::Instant;
@@ -87,7 +86,6 @@ pub(crate) struct OpContext<'a> {
     pub(crate) session_valid: bool,
     /// The range of the region that sent the response.
     pub(crate) answered: Option<Places>,
-    pub(crate) level: Level,
     /// The root of the volume, while a session is open.
     pub(crate) root: Option<Ino>,
 }

@@ -6,7 +6,6 @@ use core::time::Duration;
 
 use polyfs_schema::attr::Name;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::vfs::{RenameMode, Reply};
@@ -71,9 +70,6 @@ impl Rename {
 
     /// Sends the rename, after looking up any name that is not cached.
     fn request(&mut self, cx: &OpContext<'_>) -> Next {
-        if self.mode.whiteout().is_some() && cx.level < Level::VOLUMES {
-            return Next::fail(FsError::Invalid);
-        }
         let Some(salt) = cx.hints.salt(self.from.0) else {
             return Next::Salt(self.from.0);
         };

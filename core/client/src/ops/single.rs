@@ -4,7 +4,6 @@ use alloc::boxed::Box;
 
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::time::Instant;
@@ -342,7 +341,7 @@ impl Op for Link {
     fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
         match (event, self.stage) {
             // A link publishes a temporary file, whose content must be durable before its name is.
-            (_, LinkStage::Start) if cx.level >= Level::VOLUMES => {
+            (_, LinkStage::Start) => {
                 self.stage = LinkStage::WriteBack;
                 Next::Barrier {
                     files: alloc::vec![self.ino],

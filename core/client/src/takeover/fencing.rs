@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::error::FsError;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Answer;
 use polyfs_schema::vfs::LockKind;
@@ -246,9 +245,7 @@ impl LockLosers {
 
     /// Leaves it to the running check to find out whether another mount holds the exclusive locks.
     pub(crate) fn verify_later(self, parts: &mut Parts) {
-        // Below that level, the ended session's own locks would look like another mount's.
-        let is_due = parts.env.level >= Level::COURTESY
-            && !parts.env.volume_settings.has(Setting::Exclusive);
+        let is_due = !parts.env.volume_settings.has(Setting::Exclusive);
         let programs = &mut parts.programs;
         for (ino, program, is_exclusive) in self.holders {
             if let Some(check) = programs.check.as_mut().filter(|_| is_exclusive && is_due) {

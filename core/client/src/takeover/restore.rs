@@ -4,7 +4,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::vfs::LockKind;
 
@@ -57,11 +56,7 @@ pub(crate) fn restore(parts: &mut Parts, host: Arc<dyn Host>, facts: Vec<(Fact, 
             Fact::SharedLock(ino, owner) | Fact::ExclusiveLock(ino, owner) => {
                 let (kind, program) = (parts.locks.strongest(ino, owner), find(ProgramId(value)));
                 let was_exclusive = matches!(fact, Fact::ExclusiveLock(..));
-                if kind.is_none()
-                    && was_exclusive
-                    && left == 0
-                    && parts.env.level >= Level::COURTESY
-                {
+                if kind.is_none() && was_exclusive && left == 0 {
                     programs
                         .unverified_locks
                         .extend(program.clone().map(|it| (ino, it)));
