@@ -305,11 +305,6 @@ impl Detector {
         self.links.probe_ended(now, peer, report, load);
     }
 
-    /// Records a peer that cannot be probed because it runs an older release. Its disk is assumed to work.
-    pub fn assume_healthy(&mut self, now: Instant, peer: NodeId) {
-        self.links.assume_healthy(self.clock.at(now), peer);
-    }
-
     /// Handles a peer's probe, and returns the response.
     pub fn respond(&mut self, now: Instant, peer: NodeId, report: PeerReport) -> PeerReport {
         let running = self.clock.at(now);
@@ -383,7 +378,7 @@ impl Detector {
 
     fn stall(&self, now: Instant) -> Option<Condition> {
         let wait = self.disk_wait(now);
-        let mut reports = self.links.reports(now).map(|(_, report)| report);
+        let mut reports = self.links.reports(now);
         reports
             .any(|report| outruns_stall(report, wait))
             .then_some(Condition::new(Fitness::Stalled, Resource::Disk, wait))
@@ -405,8 +400,8 @@ impl Detector {
     }
 
     fn is_outlier(&self, now: Instant, own: Duration, figure: fn(&PeerReport) -> Duration) -> bool {
-        let mut measured = self.links.reports(now).filter(|(is_real, _)| *is_real);
-        measured.any(|(_, report)| own / OUTLIER_RATIO >= figure(report))
+        let mut measured = self.links.reports(now);
+        measured.any(|report| own / OUTLIER_RATIO >= figure(report))
     }
 
     /// The latest verdict.

@@ -6,11 +6,9 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::acl::AclKind;
-use crate::attr::{FileKind, Name, SetAttr};
+use crate::attr::{FileKind, Name};
 use crate::deferred::{Change, DeferredOp};
 use crate::ids::VolumeId;
-use crate::level::Level;
 use crate::place::{Ino, NameHash, Place, Places, Salt};
 use crate::request::{ContentOp, FollowUp, LeaseKind, MetaOp, OpBatch};
 use crate::txn::{Step, rename_lock_place};
@@ -78,8 +76,6 @@ pub struct Footprint<'a> {
     pub wants_lease: Option<LeaseKind>,
     /// The right that the sender needs.
     pub access: Access,
-    /// The feature level that introduced it.
-    pub level: Level,
 }
 
 impl<'a> Footprint<'a> {
@@ -99,7 +95,6 @@ impl<'a> Footprint<'a> {
             needs_lease: None,
             wants_lease: None,
             access,
-            level: Level::FIRST,
         }
     }
 
@@ -137,7 +132,6 @@ impl<'a> Footprint<'a> {
 
     fn batch(batch: &'a OpBatch) -> Self {
         let change = Self {
-            level: level_of(&batch.change).max(Level::BATCHES),
             needs_space: needs_space(&batch.change),
             needs_lease: Some(batch.ino),
             ..Self::changing(batch.ino)
@@ -168,7 +162,6 @@ impl<'a> Footprint<'a> {
             },
             DeferredOp::AcquireAhead { dirs, .. } => Self {
                 needs_space: true,
-                level: Level::LEASES_AHEAD,
                 ..Self::reading(dirs.clone(), Access::Write)
             },
             DeferredOp::Release { leases } => {
@@ -238,8 +231,6 @@ impl MetaOp {
             }
             Self::Make { dir, salt, name, new, home, lease, .. }
             | Self::MakeWithUmask { dir, salt, name, new, home, lease, .. } => Footprint {
-                level: if new.kind == FileKind::Directory && home.is_none() { Level::BATCHES }
-                    else if matches!(self, Self::Make { .. }) { Level::FIRST } else { Level::VOLUMES },
                 counts_subdirs: new.kind == FileKind::Directory,
                 creates: true,
                 needs_space: true,
@@ -252,7 +243,6 @@ impl MetaOp {
                 creates: true,
                 needs_space: true,
                 wants_lease: *lease,
-                level: Level::VOLUMES,
                 ..Footprint::reading(vec![*dir], Access::Write)
             },
             Self::Unlink { dir, salt, name } => Footprint { unlinks: true, ..Footprint::entry(*dir, *salt, name) },
@@ -261,7 +251,6 @@ impl MetaOp {
             }
             Self::Rename { dir, salt, name, source, to_dir, to_salt, to_name, target, mode } => Footprint {
                 creates: mode.whiteout().is_some(),
-                level: mode.whiteout().map_or(Level::FIRST, |_| Level::VOLUMES),
                 moves: target.iter().chain([source]).map(|seen| seen.ino).collect(),
                 counts_subdirs: target.iter().chain([source]).any(|seen| seen.kind == FileKind::Directory),
                 needs_space: true,
@@ -270,18 +259,15 @@ impl MetaOp {
             Self::Link { dir, salt, name, target } => {
                 Footprint { changes: vec![target.ino], needs_space: true, ..Footprint::entry(*dir, *salt, name) }
             }
-            Self::SetAttr { ino, set } => Footprint {
+            Self::SetAttr { ino, .. } => Footprint {
                 changes_fragments: true,
-                level: if set.gid == Some(SetAttr::SAME_GROUP) { Level::VOLUMES } else { Level::FIRST },
                 ..Footprint::changing(*ino)
             },
-            Self::SetXattr { ino, name, .. } | Self::RemoveXattr { ino, name } => Footprint {
+            Self::SetXattr { ino, .. } | Self::RemoveXattr { ino, .. } => Footprint {
                 needs_space: matches!(self, Self::SetXattr { .. }),
-                level: AclKind::of_xattr(name).map_or(Level::FIRST, |_| Level::VOLUMES),
                 ..Footprint::changing(*ino)
             },
             Self::Content { ino, change, .. } | Self::TrackedContent { ino, change, .. } => Footprint {
-                level: level_of(change).max(if matches!(self, Self::Content { .. }) { Level::FIRST } else { Level::VOLUMES }),
                 needs_space: needs_space(change),
                 needs_lease: Some(*ino),
                 ..Footprint::changing(*ino)
@@ -293,51 +279,25 @@ impl MetaOp {
                 Footprint::locking(*ino, locks.iter().flatten().map(|held| held.range.kind))
             }
             Self::ReclaimLocks { ino, locks, .. } => {
-                Footprint { level: Level::COURTESY, ..Footprint::locking(*ino, locks.iter().map(|held| held.range.kind)) }
+                Footprint::locking(*ino, locks.iter().map(|held| held.range.kind))
             }
             // An inode without links is never cached, so freeing it recalls nothing.
-            Self::NotOpen { inos } => Footprint::reading(inos.clone(), Access::Read),
-            Self::NotOpenIn { inos, .. } => {
-                Footprint { level: Level::VOLUME_ORPHANS, ..Footprint::reading(inos.clone(), Access::Read) }
-            }
+            Self::NotOpen { inos } | Self::NotOpenIn { inos, .. } => Footprint::reading(inos.clone(), Access::Read),
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }
-            Self::Deferred(op) => {
-                let footprint = Footprint::deferred(op);
-                Footprint { level: footprint.level.max(Level::BATCHES), ..footprint }
-            }
-            Self::Volume(op) if op.action.is_for_snapshots() => {
-                Footprint { level: Level::SNAPSHOTS, ..Footprint::new(Some(op.place), Access::Cluster) }
-            }
-            Self::Volume(VolumeOp { place, action: action @ (VolumeAction::Import(..) | VolumeAction::Seal(_)) }) => Footprint {
-                level: Level::SNAPSHOTS,
+            Self::Deferred(op) => Footprint::deferred(op),
+            Self::Volume(VolumeOp { place, action }) => Footprint {
                 needs_space: matches!(action, VolumeAction::Import(..)),
                 ..Footprint::new(Some(*place), Access::Cluster)
             },
-            Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
-            Self::Feed(_) => Footprint { level: Level::SNAPSHOTS, ..Footprint::new(None, Access::Cluster) },
-            Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
-            Self::RecoverTail { ino, .. } => {
-                Footprint { access: Access::Cluster, level: Level::OPEN_TAILS, ..Footprint::changing(*ino) }
+            Self::Takeover { ino, .. } | Self::RecoverTail { ino, .. } => {
+                Footprint { access: Access::Cluster, ..Footprint::changing(*ino) }
             }
-            Self::EndSessions(_) => Footprint { level: Level::LAZY_SESSION_ENDS, ..Footprint::new(None, Access::Cluster) },
-            Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
+            Self::Feed(_) | Self::EndSessions(_) | Self::AdmitSession { .. } | Self::EndSession { .. } => {
+                Footprint::new(None, Access::Cluster)
+            }
         }
-    }
-}
-
-const fn level_of(change: &ContentOp) -> Level {
-    if matches!(change, ContentOp::Unshare { .. }) {
-        Level::SNAPSHOTS
-    } else if matches!(change, ContentOp::TailCleared { .. }) {
-        Level::TAIL_CLEARS
-    } else if matches!(change, ContentOp::OpenTail | ContentOp::CloseTail { .. }) {
-        Level::OPEN_TAILS
-    } else if matches!(change, ContentOp::AllocateRanges { .. }) {
-        Level::SCATTERED_WRITES
-    } else {
-        Level::FIRST
     }
 }
 

@@ -1,11 +1,10 @@
-//! The optional parts of a heartbeat, and the call that carries them at each feature level.
+//! The optional parts of a heartbeat, and the call that carries them.
 //!
 //! A new part needs a field and a [`Tag`], but no new level: an older master skips it.
 
 use crate::condition::Condition;
 use crate::extensions::{Extensions, Tag};
 use crate::heartbeat::{Heartbeat, ReplicaTerms, SpaceShortage};
-use crate::level::Level;
 use crate::raft::RaftTypes;
 use crate::wire::Call;
 
@@ -27,41 +26,13 @@ pub struct HeartbeatExtras {
 }
 
 impl HeartbeatExtras {
-    /// Drops the parts that a cluster at `level` does not use.
+    /// The call that carries them.
     #[must_use]
-    pub fn limited_to(self, level: Level) -> Self {
-        Self {
-            terms: self.terms.filter(|_| level >= Level::RESILIENCE),
-            slow_uplink: self.slow_uplink.filter(|_| level >= Level::ERASURE),
-            shortage: self.shortage.filter(|_| level >= Level::SPACE_SHORTAGES),
-            condition: self.condition.filter(|_| level >= Level::FAILURE_DETECTOR),
-            sequence: self
-                .sequence
-                .filter(|_| level >= Level::HEARTBEAT_EXTENSIONS),
-            // Without this flag, the master would take the omitted replicas for lost.
-            is_delta: self.is_delta,
-        }
+    pub fn into_call<R: RaftTypes>(self, heartbeat: Heartbeat) -> Call<R> {
+        Call::ExtendedHeartbeat(heartbeat, self.to_extensions())
     }
 
-    /// The call that every node of a cluster at `level` can decode.
-    #[must_use]
-    pub fn into_call<R: RaftTypes>(self, heartbeat: Heartbeat, level: Level) -> Call<R> {
-        if level >= Level::HEARTBEAT_EXTENSIONS {
-            return Call::ExtendedHeartbeat(heartbeat, self.to_extensions());
-        }
-
-        let limited = self.limited_to(level);
-        match (limited.terms, limited.slow_uplink, limited.shortage) {
-            (None, ..) => Call::Heartbeat(heartbeat),
-            (Some(terms), None, None) => Call::HeartbeatWithTerms(heartbeat, terms),
-            (Some(terms), Some(rate), None) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
-            (Some(terms), rate, Some(shortage)) => {
-                Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage)
-            }
-        }
-    }
-
-    /// Reads a heartbeat of any level. `None` for another call, an invalid extension, or an unknown critical one.
+    /// Reads a heartbeat. `None` for another call, an invalid extension, or an unknown critical one.
     #[must_use]
     pub fn from_call<R: RaftTypes>(call: Call<R>) -> Option<(Heartbeat, Self)> {
         #[expect(
@@ -72,6 +43,7 @@ impl HeartbeatExtras {
             Call::ExtendedHeartbeat(heartbeat, extensions) => {
                 return Some((heartbeat, Self::from_extensions(&extensions)?));
             }
+            // Release 0.4.0 sends these until it learns of level 10.
             Call::Heartbeat(heartbeat) => (heartbeat, None, None, None),
             Call::HeartbeatWithTerms(heartbeat, terms) => (heartbeat, Some(terms), None, None),
             Call::HeartbeatWithUplink(heartbeat, terms, rate) => {
@@ -190,20 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn each_level_gets_its_own_call() {
-        for level in (1..=10).map(Level) {
-            let call = extras().into_call::<Raft>(heartbeat(), level);
-            let is_expected = match level.0 {
-                ..=2 => matches!(call, Call::Heartbeat(_)),
-                3..=6 => matches!(call, Call::HeartbeatWithTerms(..)),
-                7 => matches!(call, Call::HeartbeatWithUplink(..)),
-                8 | 9 => matches!(call, Call::HeartbeatWithShortage(..)),
-                _ => matches!(call, Call::ExtendedHeartbeat(..)),
-            };
-            assert!(is_expected, "level {level}");
-            let received = HeartbeatExtras::from_call(call);
-            assert_eq!(received, Some((heartbeat(), extras().limited_to(level))));
-        }
+    fn the_heartbeats_of_release_0_4_0_are_read() {
+        let call = extras().into_call::<Raft>(heartbeat());
+        let received = HeartbeatExtras::from_call(call);
+        assert_eq!(received, Some((heartbeat(), extras())));
+        let first = HeartbeatExtras::from_call::<Raft>(Call::Heartbeat(heartbeat()));
+        assert_eq!(first, Some((heartbeat(), HeartbeatExtras::default())));
     }
 
     #[test]

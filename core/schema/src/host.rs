@@ -99,10 +99,11 @@ impl HostProblem {
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
-            Self::ShadowedVolume(_) | Self::StaleSecret => Level::HOST_REPORTS,
-            Self::StrandedFiles(_) | Self::UnappliedOption(_) | Self::ServiceVolume { .. } => {
-                Level::AGENT_PROBLEMS
-            }
+            Self::ShadowedVolume(_)
+            | Self::StaleSecret
+            | Self::StrandedFiles(_)
+            | Self::UnappliedOption(_)
+            | Self::ServiceVolume { .. } => Level::BASE,
             Self::FailingCheck { .. } => Level::FAILING_CHECKS,
         }
     }

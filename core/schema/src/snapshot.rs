@@ -277,10 +277,8 @@ pub enum SnapshotError {
     /// The mounts on these hosts did not acknowledge in time.
     #[error("no snapshot was taken: the mounts on {} did not write back or respond in time; check them and `polyfs status`, then retry", .0.join(", "))]
     Unresponsive(Vec<String>),
-    /// The cluster's feature level is too low.
-    #[error(
-        "snapshots need feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     Unsupported,
     /// The outcome is unknown.
     #[error(

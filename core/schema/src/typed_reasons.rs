@@ -1,12 +1,11 @@
 //! Converts statuses and the outcomes of admin commands to and from their messages.
 //!
-//! The request selects the form of the response: coded reasons from level 10, and otherwise released texts. So the master
-//! need not know a client's release. Neither response is stored.
+//! The request selects the form of the response: coded reasons, or the released texts that release 0.4.0 asks for until it
+//! knows the feature level. Neither response is stored.
 
 use alloc::vec::Vec;
 
-use crate::admin::{Answer, Order, Request};
-use crate::level::Level;
+use crate::admin::{Answer, Request};
 use crate::master_rpc::{MasterReply, MasterRequest};
 use crate::messages::{AdminRefusal, CodedReason, HealthReason, RefusalReason};
 use crate::status::{ClusterStatus, Verdict};
@@ -34,15 +33,6 @@ impl TypedStatus {
         self.reasons.push(reason);
     }
 
-    /// The request for a cluster that has reached at least `level`, if that is known.
-    #[must_use]
-    pub fn request(level: Option<Level>) -> MasterRequest {
-        match level >= Some(Level::TYPED_REASONS) {
-            true => MasterRequest::TypedStatus,
-            false => MasterRequest::Status,
-        }
-    }
-
     /// The response in the form that `request` asks for.
     #[must_use]
     pub fn into_reply(mut self, request: &MasterRequest) -> MasterReply {
@@ -54,15 +44,12 @@ impl TypedStatus {
         MasterReply::TypedStatus(self.status, reasons.collect())
     }
 
-    /// Reads either form; `None` for another response.
+    /// Reads the coded form; `None` for another response.
     #[must_use]
     pub fn from_reply(reply: MasterReply) -> Option<Self> {
         if let MasterReply::TypedStatus(status, reasons) = reply {
             let reasons = reasons.iter().map(HealthReason::from_coded);
             Some(Self::new(status, reasons.collect()))
-        } else if let MasterReply::Status(status) = reply {
-            let reasons = status.reasons();
-            Some(Self { status, reasons })
         } else {
             None
         }
@@ -79,15 +66,6 @@ pub enum CommandOutcome {
 }
 
 impl CommandOutcome {
-    /// The request for a cluster that has reached at least `level`, if that is known.
-    #[must_use]
-    pub fn request(order: Order, level: Option<Level>) -> Request {
-        match level >= Some(Level::TYPED_REASONS) {
-            true => Request::TypedOrder(order),
-            false => Request::Order(order),
-        }
-    }
-
     /// The response in the form that `request` asks for.
     #[must_use]
     pub fn to_answer(&self, request: &Request) -> Answer {
@@ -103,7 +81,7 @@ impl CommandOutcome {
         }
     }
 
-    /// Reads either form; `None` for another response.
+    /// Reads the coded form; `None` for another response.
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,
@@ -114,10 +92,6 @@ impl CommandOutcome {
         Some(match answer {
             Answer::TypedOutcome(Ok(warnings)) => Self::Done(typed(warnings)),
             Answer::TypedOutcome(Err(reasons)) => Self::Refused(AdminRefusal(typed(reasons))),
-            Answer::Done { losses } => {
-                Self::Done(losses.iter().map(|it| RefusalReason::decode(it)).collect())
-            }
-            Answer::Refused(text) => Self::Refused(AdminRefusal::decode(text)),
             _ => return None,
         })
     }
@@ -128,17 +102,13 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::admin::Order;
     use crate::ids::{ClusterId, NodeId};
+    use crate::level::Level;
     use crate::status::{LevelStatus, MrgStatus, RegionCounts};
 
-    const LEVELS: [(Option<Level>, bool); 3] = [
-        (None, false),
-        (Some(Level(9)), false),
-        (Some(Level(10)), true),
-    ];
-
     #[test]
-    fn a_status_has_texts_below_level_10_and_the_same_reasons_at_every_level() {
+    fn a_status_has_the_form_that_was_requested() {
         let released = ClusterStatus {
             cluster_id: ClusterId(1),
             health: Verdict::Degraded,
@@ -160,21 +130,16 @@ mod tests {
         let mut sent = TypedStatus::new(released.clone(), Vec::new());
         sent.add_reason(Verdict::Ok, HealthReason::UnderReplicated { count: 2 });
 
-        for (level, is_typed) in LEVELS {
-            let reply = sent.clone().into_reply(&TypedStatus::request(level));
-            match is_typed {
-                true => {
-                    assert!(matches!(&reply, MasterReply::TypedStatus(it, _) if it.why.is_empty()))
-                }
-                false => assert_eq!(reply, MasterReply::Status(released.clone())),
-            }
-            assert_eq!(TypedStatus::from_reply(reply).as_ref(), Some(&sent));
-        }
+        let reply = sent.clone().into_reply(&MasterRequest::Status);
+        assert_eq!(reply, MasterReply::Status(released));
+        let reply = sent.clone().into_reply(&MasterRequest::TypedStatus);
+        assert!(matches!(&reply, MasterReply::TypedStatus(it, _) if it.why.is_empty()));
+        assert_eq!(TypedStatus::from_reply(reply), Some(sent));
         assert_eq!(TypedStatus::from_reply(MasterReply::Closed), None);
     }
 
     #[test]
-    fn an_outcome_has_texts_below_level_10_and_the_same_reasons_at_every_level() {
+    fn an_outcome_has_the_form_that_was_requested() {
         let node = NodeId(2);
         let reasons = vec![
             RefusalReason::NodeRunning { node },
@@ -190,15 +155,10 @@ mod tests {
             ),
             (CommandOutcome::Refused(AdminRefusal(reasons)), refusal),
         ] {
-            for (level, is_typed) in LEVELS {
-                let request = CommandOutcome::request(Order::Undrain { node }, level);
-                let answer = sent.to_answer(&request);
-                match is_typed {
-                    true => assert!(matches!(answer, Answer::TypedOutcome(_))),
-                    false => assert_eq!(answer, released),
-                }
-                assert_eq!(CommandOutcome::from_answer(&answer).as_ref(), Some(&sent));
-            }
+            let order = Order::Undrain { node };
+            assert_eq!(sent.to_answer(&Request::Order(order.clone())), released);
+            let answer = sent.to_answer(&Request::TypedOrder(order));
+            assert_eq!(CommandOutcome::from_answer(&answer), Some(sent));
         }
     }
 }

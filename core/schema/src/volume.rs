@@ -291,175 +291,13 @@ pub enum ReleaseScope {
 }
 
 impl VolumeRequest {
-    /// Whether it stores settings in which this one is on.
-    #[must_use]
-    pub const fn turns_on(&self, setting: Setting) -> bool {
-        self.settings().has(setting)
-    }
-
-    /// Whether it stores settings with a timeout.
-    #[must_use]
-    pub const fn sets_timeout(&self) -> bool {
-        !matches!(self.settings().timeout(), MountTimeout::DEFAULT)
-    }
-
-    /// The settings that it stores, or the empty ones.
-    const fn settings(&self) -> VolumeSettings {
-        if let Self::Propose(
-            VolumeEntry::CreateWith { settings, .. }
-            | VolumeEntry::CreateWithPolicy { settings, .. }
-            | VolumeEntry::Change {
-                change: VolumeChange::Configure(settings),
-                ..
-            },
-        )
-        | Self::Clone(
-            CloneEntry::Create(NewClone { settings, .. })
-            | CloneEntry::CreateWithPolicy(NewClone { settings, .. }, _),
-        ) = self
-        {
-            return *settings;
-        }
-        VolumeSettings(0)
-    }
-
-    /// Whether it concerns policies or pools.
-    #[must_use]
-    pub const fn needs_pools(&self) -> bool {
-        matches!(
-            self,
-            Self::Policies
-                | Self::Pools
-                | Self::Clone(CloneEntry::CreateWithPolicy(..))
-                | Self::Propose(
-                    VolumeEntry::CreateWithPolicy { .. }
-                        | VolumeEntry::Change {
-                            change: VolumeChange::SetPolicy(_),
-                            ..
-                        }
-                )
-        )
-    }
-
-    /// Whether it concerns claims or retained snapshots.
-    #[must_use]
-    pub const fn is_for_claims(&self) -> bool {
-        matches!(
-            self,
-            Self::Page(_)
-                | Self::Claims(_)
-                | Self::Retained
-                | Self::Propose(VolumeEntry::Change {
-                    change: VolumeChange::Claim(_),
-                    ..
-                })
-        )
-    }
-
-    /// The feature level that introduced it.
+    /// The feature level that it needs.
     #[must_use]
     pub const fn level(&self) -> Level {
         if matches!(self, Self::Release(..)) {
             return Level::OCCUPANTS;
         }
-        if self.sets_timeout() {
-            return Level::VOLUME_TIMEOUTS;
-        }
-        if self.turns_on(Setting::Notify) {
-            return Level::NOTIFICATIONS;
-        }
-        if self.turns_on(Setting::RootSnapshotDir) {
-            return Level::ROOT_SNAPSHOT_DIR;
-        }
-        if matches!(
-            self,
-            Self::Declarations(_)
-                | Self::Propose(VolumeEntry::Change {
-                    change: VolumeChange::Declare(_),
-                    ..
-                })
-        ) {
-            return Level::DECLARED_OPTIONS;
-        }
-        if matches!(self, Self::SpareSpace(_)) {
-            return Level::SPARE_SPACE;
-        }
-        if matches!(self, Self::ReportCommits(_)) {
-            return Level::COMMIT_SOURCES;
-        }
-        if matches!(
-            self,
-            Self::ReportSpace(_) | Self::Space | Self::SnapshotSpace(_)
-        ) {
-            return Level::USED_SPACE;
-        }
-        if matches!(
-            self,
-            Self::Propose(VolumeEntry::Change {
-                change: VolumeChange::SnapshotLimit(_),
-                ..
-            })
-        ) {
-            return Level::SNAPSHOT_LIMITS;
-        }
-        if matches!(self, Self::Clone(CloneEntry::Succeed { .. })) {
-            return Level::VOLUME_COPIES;
-        }
-        if self.turns_on(Setting::SnapshotDir) {
-            return Level::SNAPSHOT_DIR;
-        }
-        if self.is_for_claims() {
-            return Level::CLAIMS;
-        }
-        if self.needs_pools() || matches!(self, Self::ReportWrites(_)) {
-            return Level::POOLS;
-        }
-        // An earlier master would store this setting without enforcing it.
-        if self.turns_on(Setting::Exclusive) || matches!(self, Self::Writers) {
-            return Level::EXCLUSIVE_VOLUMES;
-        }
-        if matches!(self, Self::Backups(_)) {
-            return Level::BACKUP_STATUS;
-        }
-        if matches!(
-            self,
-            Self::ErasurePolicies
-                | Self::ErasureStatus
-                | Self::Propose(VolumeEntry::Change {
-                    change: VolumeChange::ErasureAfter(_),
-                    ..
-                })
-        ) {
-            return Level::ERASURE;
-        }
-        if matches!(
-            self,
-            Self::Clone(_)
-                | Self::Clones
-                | Self::Schedules
-                | Self::Propose(VolumeEntry::Change {
-                    change: VolumeChange::Schedule(_),
-                    ..
-                })
-        ) {
-            return Level::SNAPSHOTS;
-        }
-        let has_settings = matches!(
-            self,
-            Self::Settings(_)
-                | Self::Propose(
-                    VolumeEntry::CreateWith { .. }
-                        | VolumeEntry::Change {
-                            change: VolumeChange::Configure(_),
-                            ..
-                        }
-                )
-        );
-        if has_settings {
-            Level::BATCHES
-        } else {
-            Level::VOLUMES
-        }
+        Level::BASE
     }
 }
 
@@ -619,7 +457,7 @@ pub enum VolumeError {
     TooMany,
     /// The cluster's feature level is too low.
     #[error(
-        "volumes need feature level 4; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+        "this needs a higher feature level; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     Unsupported,
     /// The outcome is unknown.
@@ -632,15 +470,11 @@ pub enum VolumeError {
         "only an older removed volume has that name; to delete it for good, run `polyfs volume remove {0} --now`"
     )]
     Superseded(String),
-    /// The cluster's feature level is too low for settings. It is never sent.
-    #[error(
-        "this volume option needs feature level 5; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     SettingsUnsupported,
-    /// The cluster's feature level is too low for exclusive volumes. It is never sent.
-    #[error(
-        "exclusive volumes need feature level 8; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     ExclusiveUnsupported,
     /// It has several writable sessions, so it cannot become exclusive. Level 8.
     #[error("volume {name} has several writable mounts, on {}; unmount all but one first, or release a dead mount with `polyfs volume release {name}`", hosts.join(", "))]
@@ -650,20 +484,14 @@ pub enum VolumeError {
         /// The host of each writable mount.
         hosts: Vec<String>,
     },
-    /// The cluster's feature level is too low for snapshot limits. It is never sent.
-    #[error(
-        "a snapshot limit needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     SnapshotLimitUnsupported,
-    /// The cluster's feature level is too low for `.snapshots`. It is never sent.
-    #[error(
-        "--snapshot-dir needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     SnapshotDirUnsupported,
-    /// The cluster's feature level is too low for policies. It is never sent.
-    #[error(
-        "--replicas, --disks and --local need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     PolicyUnsupported,
     /// The cluster has [`POOLS_MAX`] pools. Level 9.
     #[error(
@@ -685,10 +513,8 @@ pub enum VolumeError {
     /// The nodes cannot meet the policy. Level 9.
     #[error("{0}")]
     Policy(super::pool::PolicyError),
-    /// The cluster's feature level is too low for claims and retained snapshots. It is never sent.
-    #[error(
-        "names of claims and VolumeSnapshots need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     ClaimsUnsupported,
     /// Several volumes have this claim. It is never sent.
     #[error("the claim {0} belongs to several volumes; name one of {volumes}", volumes = .1.join(", "))]
@@ -701,25 +527,17 @@ pub enum VolumeError {
     /// The limit on volumes that are not removed is reached. Level 9.
     #[error("the cluster has too many volumes: the limit is 4,096; remove some")]
     TooManyLive,
-    /// The cluster's feature level is too low for declarations. It is never sent.
-    #[error(
-        "declared options need feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     DeclarationsUnsupported,
-    /// The cluster's feature level is too low to restrict `.snapshots`. It is never sent.
-    #[error(
-        "--snapshot-dir root needs feature level 10; use `off`, or upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     RootSnapshotDirUnsupported,
-    /// The cluster's feature level is too low for a volume's timeout. It is never sent.
-    #[error(
-        "a volume's --timeout, which --for database sets, needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     TimeoutUnsupported,
-    /// The cluster's feature level is too low for notifications. It is never sent.
-    #[error(
-        "--notify needs feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
+    /// Unused.
+    #[error("{}", crate::legacy::RETIRED)]
     NotifyUnsupported,
     /// The cluster's feature level is too low to release mounts. It is never sent.
     #[error(

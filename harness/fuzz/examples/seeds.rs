@@ -89,7 +89,7 @@ fn write_messages() -> std::io::Result<()> {
         }),
         ..HeartbeatExtras::default()
     };
-    let body = extras.into_call(heartbeat, Level::HEARTBEAT_EXTENSIONS);
+    let body = extras.into_call(heartbeat);
     write(
         "messages",
         "heartbeat",

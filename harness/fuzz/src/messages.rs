@@ -7,7 +7,6 @@ use polyfs_schema::codec;
 use polyfs_schema::finding::Finding;
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{Action, AdminRefusal, Cause, HealthReason, SettingHelp};
 use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
@@ -26,8 +25,7 @@ pub(crate) fn run(input: &[u8]) {
 
 fn check_heartbeat(call: Call) {
     if let Some((heartbeat, extras)) = HeartbeatExtras::from_call(call) {
-        let level = Level::HEARTBEAT_EXTENSIONS;
-        let again: Call = extras.clone().into_call(heartbeat.clone(), level);
+        let again: Call = extras.clone().into_call(heartbeat.clone());
         assert_eq!(HeartbeatExtras::from_call(again), Some((heartbeat, extras)));
     }
 }

@@ -407,29 +407,18 @@ impl<R: Runtime> Access<R> {
         members
     }
 
-    /// Waits briefly until the cluster's feature level is known, so that a mount's first locks already follow it. A new node
+    /// Waits briefly until the cluster's feature level is known, so that the first requests already follow it. A new node
     /// learns the level only with its first heartbeat.
     pub async fn await_level(&self) {
         let learnt = async {
             while self.links().gate().level().is_none() {
                 match &self.inner.position {
                     Position::Inside(node) => node.heartbeat_now(),
-                    Position::Outside(_) => {
-                        let mut conns = self
-                            .shuffled_nodes()
-                            .into_iter()
-                            .filter_map(|node| self.links().to(node));
-                        // An older node announces no level, and keeps the cluster below 3.
-                        if conns.any(|conn| !conn.peer_knows(Level::RESILIENCE)) {
-                            return;
-                        }
-                        self.renew_soon();
-                    }
+                    Position::Outside(_) => self.renew_soon(),
                 }
                 self.inner.runtime.sleep(PAUSE).await;
             }
         };
-        // Until then the mount uses the lock layout of older levels, which is safe.
         let _ = R::Async::timeout(LEVEL_WAIT, learnt).await;
     }
 

@@ -8,7 +8,6 @@ use polyfs_collections::CompactCollect as _;
 
 use polyfs_schema::diagnosis::Diagnosis;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::time::Timestamp;
 
 use polyfs_net::runtime::Runtime;
@@ -22,7 +21,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// One node's response.
 #[derive(Clone, Debug, Default)]
 pub struct Response {
-    /// `None` from a node below feature level 6.
+    /// `None` if the node refused the request.
     pub diagnosis: Option<Diagnosis>,
     /// The local wall clock when the request was sent.
     pub sent: Timestamp,
@@ -70,12 +69,8 @@ async fn ask<R: Runtime>(access: &Access<R>, node: NodeId, probe: Vec<NodeId>) -
         Some(here) => here.diagnose(probe).await,
         None => {
             let conn = access.links().reach(node).await?;
-            let call = match conn.peer_knows(Level::SNAPSHOTS) {
-                true => Call::Diagnose { probe },
-                false => Call::Members,
-            };
             sent = access.runtime().now();
-            conn.call(call, vec![]).await.ok()?.0
+            conn.call(Call::Diagnose { probe }, vec![]).await.ok()?.0
         }
     };
     Some(Response {

@@ -12,7 +12,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::feed::{FeedQuery, FeedQueryKind, FeedReply};
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Place;
@@ -39,11 +38,6 @@ const OUTAGE: Duration = Duration::from_secs(10);
 /// Why a feed cannot be opened or continued.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FeedError {
-    /// The cluster's feature level is too low.
-    #[error(
-        "the change feed needs feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
-    Unsupported,
     /// The name could not be resolved.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -66,7 +60,7 @@ impl<R: Runtime> Feed<R> {
     /// Resumes at `cursor`, or starts at the first call of [`Self::next`].
     ///
     /// # Errors
-    /// If there is no such volume, or the cluster is unavailable or below feature level 6.
+    /// If there is no such volume, or the cluster is unavailable.
     pub async fn open(
         access: Access<R>,
         name: &str,
@@ -74,20 +68,12 @@ impl<R: Runtime> Feed<R> {
     ) -> Result<Self, FeedError> {
         let volume = loop {
             match volume::find(&access, name).await {
-                Err(VolumeError::Unsupported) => return Err(FeedError::Unsupported),
                 Ok(volume) if volume.record.phase != Phase::Ready => {
                     access.runtime().sleep(POLL_INTERVAL).await;
                 }
                 found => break found?.id,
             }
         };
-        if access.links().gate().level() < Some(Level::SNAPSHOTS) {
-            match access.ask_master(MasterRequest::Status).await {
-                Some(MasterReply::Status(status)) if status.level.current >= Level::SNAPSHOTS => {}
-                Some(_) => return Err(FeedError::Unsupported),
-                None => return Err(VolumeError::Unavailable.into()),
-            }
-        }
         let mut feed = Self {
             consumer: Consumer::new(access.cluster(), volume, cursor),
             name: name.into(),

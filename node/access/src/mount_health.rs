@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::mount_health::{
     HealthReport, MountHealth, MountHealthReply, MountHealthRequest, REPORT_INTERVAL,
@@ -11,16 +10,10 @@ use polyfs_schema::mount_health::{
 
 use crate::Access;
 
-/// Whether the cluster is known to accept reports. An earlier node could not decode them.
-#[must_use]
-pub fn is_supported<R: Runtime>(access: &Access<R>) -> bool {
-    access.links().gate().level() >= Some(Level::MOUNT_HEALTH)
-}
-
 /// Returns whether the master has accepted the report.
 pub async fn report<R: Runtime>(access: &Access<R>, report: HealthReport) -> bool {
     let request = MountHealthRequest::Report(Box::new(report));
-    is_supported(access) && ask(access, request).await == Some(MountHealthReply::Done)
+    ask(access, request).await == Some(MountHealthReply::Done)
 }
 
 /// Repeats the last report of a mount for about `limit`. Returns whether the master has accepted it.
@@ -30,7 +23,7 @@ pub async fn report_within<R: Runtime>(
     limit: Duration,
 ) -> bool {
     let give_up = access.runtime().now().mono + limit;
-    while is_supported(access) && access.runtime().now().mono < give_up {
+    while access.runtime().now().mono < give_up {
         if report(access, last.clone()).await {
             return true;
         }
@@ -39,11 +32,8 @@ pub async fn report_within<R: Runtime>(
     false
 }
 
-/// `level` is the cluster's; below 10 the result is empty. `None` if the master does not respond in time.
-pub async fn list<R: Runtime>(access: &Access<R>, level: Level) -> Option<MountHealth> {
-    if level < Level::MOUNT_HEALTH {
-        return Some(MountHealth::default());
-    }
+/// `None` if the master does not respond in time.
+pub async fn list<R: Runtime>(access: &Access<R>) -> Option<MountHealth> {
     match ask(access, MountHealthRequest::List).await? {
         MountHealthReply::Health(health) => Some(health),
         MountHealthReply::Done | MountHealthReply::Retry => None,

@@ -6,7 +6,6 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::ids::{NodeId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::placement::PlacementStatus;
@@ -16,11 +15,8 @@ use polyfs_schema::typed_reasons::CommandOutcome;
 
 use crate::Access;
 
-/// `level` is the cluster's; below 9 the result is empty. `None` if the master does not respond in time.
-pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<PlacementStatus> {
-    if level < Level::POOLS {
-        return Some(PlacementStatus::default());
-    }
+/// `None` if the master does not respond in time.
+pub async fn status<R: Runtime>(access: &Access<R>) -> Option<PlacementStatus> {
     match access
         .ask_master(MasterRequest::Operator(Request::Placement))
         .await?
@@ -30,11 +26,8 @@ pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<Plac
     }
 }
 
-/// The nodes that hold only non-voting copies. `level` is the cluster's. `None` if the master does not respond in time.
-pub async fn copy_only_nodes<R: Runtime>(access: &Access<R>, level: Level) -> Option<Vec<NodeId>> {
-    if level < Level::COPY_ONLY_NODES {
-        return Some(Vec::new());
-    }
+/// The nodes that hold only non-voting copies. `None` if the master does not respond in time.
+pub async fn copy_only_nodes<R: Runtime>(access: &Access<R>) -> Option<Vec<NodeId>> {
     let request = MasterRequest::Operator(Request::CopyOnlyNodes);
     match access.ask_master(request).await? {
         MasterReply::Operator(Answer::CopyOnlyNodes(nodes)) => Some(nodes),
@@ -42,15 +35,11 @@ pub async fn copy_only_nodes<R: Runtime>(access: &Access<R>, level: Level) -> Op
     }
 }
 
-/// The redundancy that a volume gives up with this policy. `None` if the master is too old, or does not respond in time.
+/// The redundancy that a volume gives up with this policy. `None` if the master does not respond in time.
 pub async fn policy_warnings<R: Runtime>(
     access: &Access<R>,
     policy: &Policy,
 ) -> Option<Vec<RefusalReason>> {
-    access.await_level().await;
-    if access.links().gate().level() < Some(Level::POLICY_DOMAINS) {
-        return None;
-    }
     let request = MasterRequest::Operator(Request::PolicyWarnings(policy.clone()));
     let MasterReply::Operator(answer) = access.ask_master(request).await? else {
         return None;
@@ -75,12 +64,12 @@ pub struct Outage {
 pub async fn outage<R: Runtime>(access: &Access<R>, volume: VolumeId) -> Option<Outage> {
     // A clone without a pool may borrow from an older volume's.
     volume.follows_a_pool().then_some(())?;
-    outages(access, Level::POOLS).await.remove(&volume)
+    outages(access).await.remove(&volume)
 }
 
-/// All outages that the master reports. `level` is as for [`status`].
-pub async fn outages<R: Runtime>(access: &Access<R>, level: Level) -> BTreeMap<VolumeId, Outage> {
-    let volumes = status(access, level).await.unwrap_or_default().volumes;
+/// All outages that the master reports.
+pub async fn outages<R: Runtime>(access: &Access<R>) -> BTreeMap<VolumeId, Outage> {
+    let volumes = status(access).await.unwrap_or_default().volumes;
     volumes
         .into_iter()
         .filter(|(_, it)| it.health == Verdict::Unavailable)

@@ -66,7 +66,7 @@ async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Opti
             Some((Reply::Scrub(status), _)) => {
                 let is_over = status.is_complete;
                 awaited_until = now() + RESTART_TIME;
-                // Below level 9, a node that has restarted has forgotten the request.
+                // A node that has restarted may have forgotten the request.
                 (begin, failures) = (!status.is_running && !is_over, 0);
                 note(Some(status));
                 if is_over {

@@ -9,7 +9,6 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::security::{
     Principal, PublicKey, SecurityReport, TlsMode, TokenRequest, TokenResponse,
 };
@@ -18,9 +17,6 @@ use thiserror::Error;
 use crate::Access;
 use crate::status::operate;
 
-/// Why tokens are refused below feature level 4.
-pub const LEVEL_TOO_LOW: &str =
-    "tokens need feature level 4; upgrade all nodes and mounts first (see `polyfs status`)";
 /// Regions record the end of a session once its leases have expired, which takes a few seconds.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(45);
 const REVOKE_POLL: Duration = Duration::from_millis(250);
@@ -51,19 +47,6 @@ pub async fn request<R: Runtime>(
     access: &Access<R>,
     request: TokenRequest,
 ) -> Result<TokenResponse, TokenError> {
-    let links = access.links();
-    // An older node would close the connection.
-    let is_older = |node| {
-        links
-            .to(node)
-            .is_some_and(|conn| !conn.peer_knows(Level::VOLUMES))
-    };
-    let level = links.gate().level();
-    if level.is_some_and(|level| level < Level::VOLUMES)
-        || links.addresses().into_keys().any(is_older)
-    {
-        return Err(TokenError::Refused(LEVEL_TOO_LOW.into()));
-    }
     match operate(access, &Request::Token(request)).await {
         Some(Answer::Token(response)) => Ok(response),
         Some(Answer::Refused(why)) => Err(TokenError::Refused(why)),

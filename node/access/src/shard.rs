@@ -14,7 +14,6 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::erasure::{ContentHash, Layout, SealedRead, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::request::{ChunkName, ChunkState, DataReply};
 use polyfs_schema::shard::{
@@ -52,7 +51,7 @@ pub struct ShardClient<R: Runtime> {
 }
 
 impl<R: Runtime> ShardClient<R> {
-    /// Creates a client. It must not be used below feature level 7.
+    /// Creates a client.
     #[must_use]
     pub fn new(access: Access<R>) -> Self {
         Self {
@@ -155,7 +154,7 @@ impl<R: Runtime> ShardClient<R> {
         }
     }
 
-    /// Counts the damaged shards that a node's latest scrub has read, even if they have been rebuilt. Needs feature level 8.
+    /// Counts the damaged shards that a node's latest scrub has read, even if they have been rebuilt.
     ///
     /// # Errors
     /// If the node is unavailable.
@@ -202,7 +201,7 @@ impl<R: Runtime> ShardClient<R> {
     }
 
     /// Whether `node` confirms in time that this is the chunk's current layout, and that removed nodes have left it with too
-    /// few shards. A member that is down may return, so its shard is not lost. Always false below feature level 8.
+    /// few shards. A member that is down may return, so its shard is not lost.
     pub async fn is_lost(
         &self,
         node: NodeId,
@@ -211,9 +210,6 @@ impl<R: Runtime> ShardClient<R> {
         layout: &Layout,
     ) -> bool {
         let links = self.access.links();
-        if links.gate().level() < Some(Level::SHARD_DAMAGE) {
-            return false;
-        }
         let request = ShardRequest::IsLost {
             reader,
             chunk,

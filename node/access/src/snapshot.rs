@@ -6,7 +6,6 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_master::snapshot::CUT_TIMEOUT;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::snapshot::{
     Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra,
@@ -110,7 +109,7 @@ async fn await_snapshot<R: Runtime>(
 /// Lists a volume's snapshots, temporary ones included, oldest first.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 6.
+/// When the cluster is unavailable.
 pub async fn list<R: Runtime>(
     access: &Access<R>,
     volume: VolumeId,
@@ -170,19 +169,10 @@ pub(crate) async fn request<R: Runtime>(
     request: SnapshotRequest,
 ) -> Result<SnapshotReply, SnapshotError> {
     let deadline = access.runtime().now().mono + TIMEOUT;
-    // An older master cannot decode the request, and the level known here may be out of date.
-    let mut is_supported = access.links().gate().level() >= Some(Level::SNAPSHOTS);
     while access.runtime().now().mono < deadline {
-        let next = match is_supported {
-            true => MasterRequest::Operator(Request::Snapshot(request.clone())),
-            false => MasterRequest::Status,
-        };
+        let next = MasterRequest::Operator(Request::Snapshot(request.clone()));
         match access.ask_master(next).await {
             Some(MasterReply::Operator(Answer::Snapshot(reply))) => return Ok(reply),
-            Some(MasterReply::Status(status)) if status.level.current < Level::SNAPSHOTS => {
-                return Err(SnapshotError::Unsupported);
-            }
-            Some(MasterReply::Status(_)) => is_supported = true,
             Some(_) => break,
             None => {}
         }

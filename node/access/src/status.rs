@@ -146,8 +146,9 @@ pub async fn look_with_reasons<R: Runtime>(access: &Access<R>) -> (ClusterView, 
         let within = give_up
             .since(now())
             .max(access.links().deadline(REQUEST_DEADLINE));
-        let request = TypedStatus::request(access.links().gate().level());
-        let reply = access.ask_master_within(request, within).await;
+        let reply = access
+            .ask_master_within(MasterRequest::TypedStatus, within)
+            .await;
         let Some(report) = reply.and_then(TypedStatus::from_reply) else {
             continue;
         };

@@ -10,7 +10,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::relay::Routes;
@@ -69,15 +68,13 @@ pub async fn assess<R: Runtime>(
     let (quorums, is_estimate) = match view {
         ClusterView::Cluster(status) if status.health != Verdict::Unavailable => {
             match responses.get(&status.master).map(|it| &it.diagnosis) {
-                Some(Some(master)) => {
-                    match crate::placement::status(access, status.level.current).await {
-                        Some(placement) => {
-                            volumes = placement.volumes;
-                            (master.quorums.clone(), false)
-                        }
-                        None => Default::default(),
+                Some(Some(master)) => match crate::placement::status(access).await {
+                    Some(placement) => {
+                        volumes = placement.volumes;
+                        (master.quorums.clone(), false)
                     }
-                }
+                    None => Default::default(),
+                },
                 Some(None) => (estimate(access, status).await, true),
                 None => Default::default(),
             }
@@ -161,7 +158,7 @@ async fn routes<R: Runtime>(
             return Some((node, access.links().routes(with_direct, None)));
         }
         let conn = access.links().reach(node).await?;
-        let call = (conn.peer_knows(Level::RELAYS)).then_some(Call::Routes { with_direct })?;
+        let call = Call::Routes { with_direct };
         match conn.call(call, vec![]).await.ok()?.0 {
             Reply::Routes(routes) => Some((node, routes)),
             _ => None,

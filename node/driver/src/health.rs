@@ -130,9 +130,7 @@ impl<R: Runtime> Driver<R> {
 
     /// A stale mount leaves nothing on the nodes.
     fn can_report(&self) -> bool {
-        self.stale.is_none()
-            && mount_health::is_supported(&self.access)
-            && !self.access.is_stopped()
+        self.stale.is_none() && !self.access.is_stopped()
     }
 
     fn next_report(&self, inner: &mut Inner, mut troubles: Vec<Trouble>) -> HealthReport {

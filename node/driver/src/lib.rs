@@ -449,12 +449,12 @@ impl<R: Runtime> Driver<R> {
                 let reply = stale.master(&request);
                 return mount.feed(Input::MasterAnswer { message, reply });
             }
-            let request = mount.statfs.outgoing(request, mount.level());
-            let request = mount_settings::outgoing(request, mount.level());
+            let request = mount.statfs.outgoing(request);
+            let request = mount_settings::outgoing(request);
             let Some(reply) = mount.access.ask_master(request.clone()).await else {
                 return mount.feed(Input::MasterSilent { message });
             };
-            let next = mount_settings::follow_up(&request, &reply, mount.level());
+            let next = mount_settings::follow_up(&reply);
             let (reply, settings) = mount_settings::incoming(mount.statfs.incoming(reply));
             mount.drive(|inner| {
                 settings.inspect(|_| mount_settings::apply(inner, settings));
@@ -686,7 +686,7 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
     }
 
     fn level(&self) -> Level {
-        self.access.links().gate().level().unwrap_or(Level::FIRST)
+        self.access.links().gate().level().unwrap_or(Level::BASE)
     }
 
     fn keeps_pages(&self, handle: Handle) -> bool {

@@ -1,19 +1,15 @@
-//! How a mount follows its volume's settings: it requests them whenever its session was opened or renewed. From level 8,
-//! the renewal itself returns them.
+//! How a mount follows its volume's settings: it requests them when its session was opened, and each renewal returns them.
 
 use polyfs_master::operator::{Answer, Request};
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
 
 use crate::Inner;
 
-/// Makes a renewal return the settings too, if the master supports that.
-pub(crate) fn outgoing(request: MasterRequest, level: Level) -> MasterRequest {
+/// Makes a renewal return the settings too.
+pub(crate) fn outgoing(request: MasterRequest) -> MasterRequest {
     match request {
-        MasterRequest::Renew { session, .. } if level >= Level::RENEWAL_SETTINGS => {
-            MasterRequest::RenewWithSettings { session }
-        }
+        MasterRequest::Renew { session, .. } => MasterRequest::RenewWithSettings { session },
         request => request,
     }
 }
@@ -39,20 +35,14 @@ pub(crate) fn incoming(reply: MasterReply) -> (MasterReply, Option<VolumeSetting
     )
 }
 
-/// The request that follows this exchange with the master, if any.
-pub(crate) fn follow_up(
-    request: &MasterRequest,
-    reply: &MasterReply,
-    level: Level,
-) -> Option<MasterRequest> {
-    let ((MasterRequest::Renew { session, .. }, MasterReply::Renewed { .. })
-    | (_, MasterReply::Opened { session, .. } | MasterReply::OpenedInEra { session, .. })) =
-        (request, reply)
+/// The request that follows this response of the master, if any.
+pub(crate) fn follow_up(reply: &MasterReply) -> Option<MasterRequest> {
+    let (MasterReply::Opened { session, .. } | MasterReply::OpenedInEra { session, .. }) = reply
     else {
         return None;
     };
     let request = Request::Volume(VolumeRequest::Settings(Some(*session)));
-    (level >= Level::BATCHES).then_some(MasterRequest::Operator(request))
+    Some(MasterRequest::Operator(request))
 }
 
 /// The settings in its response.

@@ -52,7 +52,7 @@ impl NotifyWatch {
     /// `None` until the volume's settings are known.
     fn following(&self, is_read_only: bool) -> Option<Following> {
         let level = self.level?;
-        if is_read_only || level < Level::NOTIFICATIONS {
+        if is_read_only {
             return Some(Following::Off);
         }
         let settings = self.settings?;

@@ -1,21 +1,14 @@
 //! Opens a client that reads a snapshot.
 
-use std::time::Duration;
-
 use futures::channel::oneshot;
 use polyfs_access::Access;
 use polyfs_client::{Client, ClientConfig};
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::check_name;
 
 use super::{ClientHandle, OpenClientError, start};
-
-/// The feature level known here may lag the cluster's by this long.
-const LEVEL_LAG: Duration = Duration::from_secs(4);
-const POLL: Duration = Duration::from_millis(50);
 
 /// Opens a read-only client of the snapshot `name` of the configured volume. The snapshot cannot be removed meanwhile.
 ///
@@ -28,13 +21,6 @@ pub async fn open_snapshot<R: Runtime>(
 ) -> Result<(ClientHandle, Ino), OpenClientError> {
     check_name(name).map_err(|_| SnapshotError::InvalidName)?;
     let runtime = access.runtime();
-    let deadline = runtime.now().mono + LEVEL_LAG;
-    while access.links().gate().level() < Some(Level::SNAPSHOTS) {
-        if runtime.now().mono >= deadline {
-            return Err(SnapshotError::Unsupported.into());
-        }
-        runtime.sleep(POLL).await;
-    }
     let (volume, (mounted, wait)) = (config.volume.clone(), oneshot::channel());
     let client = Client::at_snapshot(config, name, runtime.random(), runtime.now());
     let handle = start(&access, client, Some(mounted));

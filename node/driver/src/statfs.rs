@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeStats};
 
@@ -18,11 +17,11 @@ pub(crate) struct Statfs {
 }
 
 impl Statfs {
-    pub(crate) fn outgoing(&self, request: MasterRequest, level: Level) -> MasterRequest {
+    pub(crate) fn outgoing(&self, request: MasterRequest) -> MasterRequest {
         if let MasterRequest::Renew { session, .. } = request {
             self.session.fetch_max(session.0, Ordering::AcqRel);
         }
-        if request != MasterRequest::Stats || level < Level::VOLUMES {
+        if request != MasterRequest::Stats {
             return request;
         }
         let session = SessionId(self.session.load(Ordering::Acquire));

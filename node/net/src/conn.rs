@@ -24,7 +24,6 @@ use polyfs_replication::congestion::Window;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{BULK_BYTES_MIN, ROUND_TRIP_MAX, SILENCE_MAX};
 use polyfs_schema::security::Principal;
 use polyfs_schema::time::Instant;
@@ -72,10 +71,8 @@ pub type Appended = Result<Option<LogId>, AppendStop>;
 type Waiting = SortedMap<u64, Answerer>;
 
 /// What the handshake established.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Negotiated {
-    /// The newest level that both ends know; `None` below [`Level::RESILIENCE`], where it is not negotiated.
-    pub level: Option<Level>,
     /// Measured by the side that dialled.
     pub round_trip: Option<Duration>,
     /// The node whose tunnel carries the connection.
@@ -122,7 +119,6 @@ pub struct Conn {
     out: Mutex<Option<Out>>,
     /// What was queued when the connection closed; the sending task still tries to deliver it.
     unsent: Mutex<Option<Outbox>>,
-    level: Option<Level>,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
     bulk_bytes: BulkBytes,
     writer: Notify,
@@ -146,38 +142,17 @@ impl std::fmt::Debug for Conn {
 
 impl Conn {
     /// Starts the tasks of a connection after its handshake. `number` identifies it in this process.
-    pub fn start<R: Runtime>(
-        runtime: &R,
-        halves: (impl FrameSender, impl FrameReceiver),
-        peer: Peer,
-        number: u64,
-        incoming: Arc<dyn Incoming>,
-    ) -> Arc<Self> {
-        Self::start_with(
-            runtime,
-            halves,
-            peer,
-            number,
-            incoming,
-            Negotiated::default(),
-        )
-    }
-
-    pub(crate) fn start_with<R: Runtime>(
+    pub(crate) fn start<R: Runtime>(
         runtime: &R,
         (sender, receiver): (impl FrameSender, impl FrameReceiver),
         peer: Peer,
         number: u64,
         incoming: Arc<dyn Incoming>,
-        Negotiated {
-            level,
-            round_trip,
-            relay,
-        }: Negotiated,
+        Negotiated { round_trip, relay }: Negotiated,
     ) -> Arc<Self> {
         let (now, clock) = (runtime.now().mono, runtime.clone());
         let out = Out {
-            outbox: Outbox::new(level.is_some(), Window::new(now, round_trip))
+            outbox: Outbox::new(Window::new(now, round_trip))
                 .with_whole_frames(sender.is_local_socket())
                 .with_tunnel_window(relay.is_some()),
             shortcut: sender.shortcut().map(Arc::from),
@@ -201,7 +176,6 @@ impl Conn {
             on_stall: OnceLock::new(),
             out: Mutex::new(Some(out)),
             unsent: Mutex::new(None),
-            level,
             clock: Box::new(move || clock.now().mono),
             bulk_bytes: BulkBytes::default(),
             writer: Notify::default(),
@@ -215,9 +189,7 @@ impl Conn {
         runtime.spawn(Arc::clone(&conn).send_frames(sender, Arc::clone(&incoming)));
         let guard = ReleaseCalls(Arc::clone(&conn));
         runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming, guard));
-        if level.is_some() {
-            runtime.spawn(Arc::clone(&conn).watch_peer(runtime.clone()));
-        }
+        runtime.spawn(Arc::clone(&conn).watch_peer(runtime.clone()));
         conn
     }
 
@@ -263,12 +235,6 @@ impl Conn {
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.out.lock().is_some()
-    }
-
-    /// Whether the handshake showed that both ends know `level`. Always false for a peer below [`Level::RESILIENCE`].
-    #[must_use]
-    pub fn peer_knows(&self, level: Level) -> bool {
-        self.level >= Some(level)
     }
 
     /// Current measurements. A closed connection is not responsive.
@@ -464,7 +430,7 @@ impl Conn {
 
     /// Sends the response to a request.
     pub fn reply(&self, id: u64, body: Reply, payload: Bytes) {
-        let (body, payload) = large_map::pack(body, payload, || self.peer_knows(Level::ERASURE));
+        let (body, payload) = large_map::pack(body, payload);
         let payload = if payload.is_empty() {
             vec![]
         } else {
@@ -540,23 +506,12 @@ impl Conn {
         while self.is_open() {
             self.writer.notified().await;
             while let Some(frames) = self.next_batch() {
-                let whole = frames
-                    .iter()
-                    .map(|frame| self.unfragmented_bulk(frame))
-                    .sum();
                 sender.send(frames).await?;
-                self.bulk_bytes.add_sent(whole);
             }
         }
         let mut unsent = self.unsent.lock().take();
         let frames = std::iter::from_fn(|| unsent.as_mut()?.pop((self.clock)())).collect();
         sender.send(frames).await
-    }
-
-    /// With a peer that knows no fragments, progress is counted in whole frames.
-    fn unfragmented_bulk(&self, frame: &Frame) -> usize {
-        let bytes = self.level.is_none().then(|| frame_bytes(frame));
-        bytes.filter(|bytes| *bytes >= BULK_BYTES_MIN).unwrap_or(0)
     }
 
     async fn receive_frames(
@@ -599,7 +554,6 @@ impl Conn {
         frame: Frame,
         fragments: &mut Reassembler,
     ) -> Result<Option<(Message, Bytes)>, DecodeError> {
-        self.bulk_bytes.add_received(self.unfragmented_bulk(&frame));
         let whole = match Message::of(frame)? {
             (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
             (Message::Ping, _) => None,

@@ -57,13 +57,11 @@ impl PeerInfo {
         Self::of(&codec::decode("extensions", payload).map_err(invalid)?).map(Some)
     }
 
-    /// The payload of a `Welcome`: nothing, the negotiated level, or the level and extensions.
-    pub(crate) fn decode_welcome(
-        payload: &[u8],
-    ) -> Result<(Option<Level>, Option<Self>), NetError> {
+    /// The extensions in the payload of a `Welcome`. They follow the highest level that both ends support.
+    pub(crate) fn decode_welcome(payload: &[u8]) -> Result<Option<Self>, NetError> {
         match codec::decode::<(Level, Extensions)>("welcome", payload) {
-            Ok((level, extensions)) => Ok((Some(level), Some(Self::of(&extensions)?))),
-            Err(_) => Ok((codec::decode("level", payload).ok(), None)),
+            Ok((_, extensions)) => Self::of(&extensions).map(Some),
+            Err(_) => Ok(None),
         }
     }
 
@@ -121,19 +119,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_welcome_of_every_release_is_understood() {
+    fn each_form_of_a_welcome_is_understood() {
         let ours = PeerInfo {
             host: Some("db1".into()),
             machine: Some(7),
             enforces_tls: true,
         };
-        let level = Some(Level::RESILIENCE);
         let mut payload = Vec::new();
-        assert_eq!(PeerInfo::decode_welcome(&payload), Ok((None, None)));
-        payload.extend(codec::encode(&Level::RESILIENCE));
-        assert_eq!(PeerInfo::decode_welcome(&payload), Ok((level, None)));
+        assert_eq!(PeerInfo::decode_welcome(&payload), Ok(None));
+        payload.extend(codec::encode(&Level::BASE));
+        assert_eq!(PeerInfo::decode_welcome(&payload), Ok(None));
         payload.extend(ours.encode());
-        assert_eq!(PeerInfo::decode_welcome(&payload), Ok((level, Some(ours))));
+        assert_eq!(PeerInfo::decode_welcome(&payload), Ok(Some(ours)));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, SessionId};
-use polyfs_schema::level::Level;
 
 use crate::conn::{Conn, Peer};
 use crate::wire::Message;
@@ -54,14 +53,7 @@ impl Sessions {
 
     /// Notifies a mount that this node, `from`, has begun or ceased to lead one of its regions.
     pub fn announce_leader_change(&self, session: SessionId, from: NodeId) {
-        let is_supported = match self.0.lock().get(&session) {
-            Some(Route::Conn(conn)) => conn.peer_knows(Level::IDLE_MOUNTS),
-            Some(Route::Local(_)) => true,
-            None => false,
-        };
-        if is_supported {
-            self.tell(session, from, Message::LeaderChanged { session });
-        }
+        self.tell(session, from, Message::LeaderChanged { session });
     }
 
     /// Whether there is a route to the session's mount.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_region::legacy::Rule;
 use polyfs_schema::catch_up::{
     CatchUpRequest, CatchUpResponse, Remnant, StagedDifference, StatePatch,
 };
 use polyfs_schema::ids::Lineage;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
@@ -199,7 +199,7 @@ impl<R: Runtime> DifferenceReceiver<R> {
                 (remnants::holding(&remnant), level)
             }
         };
-        Ok(level.map(|level| (holding, level >= Level::CATCH_UP)))
+        Ok(level.map(|level| (holding, Rule::Stamps.holds_at(level))))
     }
 
     /// The replica is being removed. If it lacked space, its successor needs that of the old state.

@@ -18,7 +18,6 @@ use polyfs_replication::fork_guard::{
 };
 use polyfs_schema as schema;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, REQUEST_DEADLINE};
 use polyfs_schema::node::HistoryRecord;
 pub use polyfs_schema::raft::ForkResponse;
@@ -150,9 +149,7 @@ impl<R: Runtime> ForkGuard<R> {
 
     fn announce(&self, conn: &Conn, ends: Ends, role: Role) {
         let mut machine = self.machine.lock();
-        if !machine.must_announce(ends.to, conn.number(), role)
-            || !conn.peer_knows(Level::RESILIENCE)
-        {
+        if !machine.must_announce(ends.to, conn.number(), role) {
             return;
         }
         let announcement = machine.announcement(role, self.state.record().applied.map(plain_id));
@@ -267,12 +264,12 @@ impl<R: Runtime> ForkGuard<R> {
                 detected.conflict
             }
         };
-        self.resolve(leader, commit, conflict);
+        self.resolve(leader, conflict);
         false
     }
 
     /// Has this replica set aside if the refused leader has a quorum. Each refused message repeats the attempt.
-    fn resolve(self: &Arc<Self>, leader: Vote, commit: Option<LogId>, conflict: Conflict) {
+    fn resolve(self: &Arc<Self>, leader: Vote, conflict: Conflict) {
         if !self.machine.lock().begin_confirmation(sender_of(leader)) {
             return;
         }
@@ -282,7 +279,7 @@ impl<R: Runtime> ForkGuard<R> {
             log.health().leader_refused(log.runtime().now().mono);
             // By then any other follower that objects has stopped responding to this leader too.
             log.runtime().sleep(RAFT_ELECTION_MAX).await;
-            if guard.has_quorum(leader, commit).await {
+            if guard.has_quorum(leader).await {
                 log.health()
                     .diverged(group, Some(guard.id), conflict.to_string());
             }
@@ -290,15 +287,8 @@ impl<R: Runtime> ForkGuard<R> {
         });
     }
 
-    async fn has_quorum(&self, leader: Vote, commit: Option<LogId>) -> bool {
+    async fn has_quorum(&self, leader: Vote) -> bool {
         let peer = sender_of(leader);
-        if self
-            .conn(peer)
-            .is_some_and(|conn| !conn.peer_knows(Level::RESILIENCE))
-        {
-            // It cannot be asked, but committing in its own term took a quorum.
-            return has_committed_in(leader.leader_id.term, commit.map(plain_id));
-        }
         let confirmed = self.ask(peer, ForkRequest::ConfirmQuorum(leader)).await;
         let Some(ForkResponse::Quorum(followers)) = confirmed else {
             return false;
@@ -311,9 +301,7 @@ impl<R: Runtime> ForkGuard<R> {
     }
 
     async fn ask(&self, to: ReplicaId, request: ForkRequest) -> Option<ForkResponse> {
-        let conn = self
-            .conn(to)
-            .filter(|conn| conn.peer_knows(Level::RESILIENCE))?;
+        let conn = self.conn(to)?;
         let (group, from) = (self.state.group, self.id);
         let ends = Ends { group, from, to };
         let asked = conn.call(Call::Fork { ends, request }, vec![]);

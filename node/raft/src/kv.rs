@@ -6,11 +6,11 @@ use std::cell::{RefCell, RefMut};
 
 use bytes::Bytes;
 use polyfs_region::inode_usage;
+use polyfs_region::legacy::Rule;
 use polyfs_region::old_pages::{OldChunk, PageMask};
 use polyfs_replication::catch_up;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::records::Inode;
 use polyfs_schema::records::key::{self, Kind};
@@ -168,7 +168,7 @@ impl<'b, D: Dir> BatchKv<'b, D> {
 
     /// Must precede each change of pages. The entry itself may have raised the region's level.
     fn stamp_changes(&mut self) -> Result<(), KvError> {
-        self.is_stamped = self.is_stamped || polyfs_region::level(&*self)? >= Level::CATCH_UP;
+        self.is_stamped = self.is_stamped || Rule::Stamps.holds(&*self)?;
         if self.is_stamped {
             self.state.get_mut().stamp_with(self.stamp);
         }

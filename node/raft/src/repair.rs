@@ -11,7 +11,6 @@ use polyfs_net::links::Links;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{Call, Ends, RaftCall, RaftReply, Refused, Reply};
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
 use polyfs_store::extents::{PageMap, page_checksum};
@@ -98,9 +97,6 @@ impl<'a, R: Runtime> Repairer<'a, R> {
         let peers = self.peers();
         if peers.is_empty() {
             return Repaired::Lost;
-        }
-        if self.links.gate().level() < Some(Level::PAGE_REPAIR) {
-            return Repaired::No;
         }
         let mut result = Repaired::Lost;
         for _ in 0..ROUNDS {

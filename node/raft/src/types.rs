@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn a_command_decodes_at_every_level() {
         let command: Command = codec::decode("command", &[1, 2, 3, 0, 4, 5, 0, 7, 9]).unwrap();
-        for level in [Level::SPLITS, Level::VOLUMES] {
+        for level in [Level::FIRST, Level::BASE] {
             let entry = GroupCommand::at_level(level, command.clone(), Bytes::new());
             assert_eq!(entry.decode("command"), Ok(command.clone()));
         }

@@ -19,7 +19,6 @@ use polyfs_replication::detector::Detector;
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES, RAFT_HEARTBEAT};
 
 use crate::context::Context;
@@ -224,13 +223,12 @@ impl<R: Runtime> Heartbeats<R> {
             };
             let (mut heartbeat, mut extras) = self.heartbeat();
             let told = self.context.runtime().now().mono;
-            let level = self.context.links().gate().level().unwrap_or(Level::FIRST);
             let heard = if node == me {
-                self.receive(heartbeat, extras.limited_to(level))
+                self.receive(heartbeat, extras)
             } else {
-                deltas.encode(node, level, &mut heartbeat, &mut extras);
+                deltas.encode(node, &mut heartbeat, &mut extras);
                 let is_delta = extras.is_delta;
-                let call = extras.into_call(heartbeat, level);
+                let call = extras.into_call(heartbeat);
                 let replaced = self.successor_of(self.master_client.master_node());
                 match R::Async::select2(self.master_client.ask_node(node, call), replaced).await {
                     Select2::First(Some(Reply::Heard(heard))) => {
@@ -288,10 +286,8 @@ impl<R: Runtime> Heartbeats<R> {
             level::learn(&self.context, level).await;
         }
         let Some(peers) = &heard.peers else { return };
-        // Only the master sends a level, and only from this level on are groups dropped.
-        if heard.level >= Some(Level::POOLS)
-            && heard.version > self.master_client.contact().version()
-        {
+        // Only the master sends a level.
+        if heard.level.is_some() && heard.version > self.master_client.contact().version() {
             self.peers.retain_listed(peers);
         }
         match self.peers.learn(peers).await {

@@ -63,6 +63,12 @@ impl OldCluster {
     }
 }
 
+/// Whether the report of a recovery's survivor at `level` lists its shards, even if it has none.
+#[must_use]
+pub fn reports_shards(level: Level) -> bool {
+    polyfs_region::legacy::Rule::Erasure.holds_at(level)
+}
+
 /// Proposes the raise to level 10, if this node leads a master group that is below it. The caller repeats it.
 pub(crate) async fn migrate<R: Runtime>(master: &MasterLeader<R>) -> Option<()> {
     master.replica().filter(|it| it.is_leader())?;

@@ -63,10 +63,7 @@ impl<R: Runtime> MembershipCheck<R> {
     }
 
     /// Reports this start to the master. Returns the reason if the master refuses it.
-    async fn announce(
-        &self,
-        is_announced: &mut bool,
-    ) -> Option<JoinError> {
+    async fn announce(&self, is_announced: &mut bool) -> Option<JoinError> {
         self.connect_to_partners();
         match self.node.ask_master(self.request.clone()).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {

@@ -7,7 +7,6 @@ use polyfs_collections::SortedMap;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::space::SpaceReport;
@@ -37,7 +36,7 @@ pub(crate) async fn run<R: Runtime>(
             let interval = CHECK_INTERVAL + groups.scan_interval() * 4;
             context.runtime().rest(interval).await;
         }
-        if context.links().gate().level() < Some(Level::USED_SPACE) {
+        if context.links().gate().level().is_none() {
             continue;
         }
         let (report, is_partial) = changes(&groups, &delivered);

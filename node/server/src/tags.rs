@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::placement::{TagReport, Tags};
 
@@ -26,9 +25,7 @@ pub(crate) async fn report<R: Runtime>(
     let request = MasterRequest::Operator(Request::SetTags(TagReport { node, boot, tags }));
     let mut pause = RETRY_MIN;
     while !context.is_stopped() {
-        if context.links().gate().level() >= Some(Level::POOLS)
-            && let Some(MasterReply::Operator(answer)) =
-                master_client.ask_master(request.clone()).await
+        if let Some(MasterReply::Operator(answer)) = master_client.ask_master(request.clone()).await
         {
             if let Answer::Refused(reason) = answer {
                 tracing::warn!(%reason, "the master refused this node's tags");

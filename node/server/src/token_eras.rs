@@ -9,7 +9,6 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::request::{DataQuery, RequestBody};
 use polyfs_schema::snapshot::{Era, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra};
@@ -125,9 +124,6 @@ impl TokenEras {
             .map(|it| it.verdict(wanted));
         if let Some(verdict @ (Verdict::Allowed | Verdict::Denied)) = cached {
             return verdict;
-        }
-        if master.context().links().gate().level() < Some(Level::SNAPSHOTS) {
-            return Verdict::Unknown;
         }
         let local = master.state();
         let mut all = self.0.lock();

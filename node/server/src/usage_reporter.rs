@@ -10,7 +10,6 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
@@ -61,7 +60,7 @@ impl<R: Runtime> UsageReporter<R> {
                 runtime.rest(REPORT_INTERVAL),
             )
             .await;
-            if self.context.links().gate().level() < Some(Level::VOLUMES) {
+            if self.context.links().gate().level().is_none() {
                 continue;
             }
             let now = runtime.now().mono;

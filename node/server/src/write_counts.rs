@@ -9,7 +9,6 @@ use polyfs_master::operator::Request;
 use polyfs_net::runtime::{Net as _, Runtime};
 use polyfs_net::sessions::Sessions;
 use polyfs_schema::ids::{GroupId, SessionId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::volume::VolumeRequest;
 use polyfs_schema::writer::{CommitCount, WriteCount};
@@ -93,7 +92,7 @@ impl WriteCounts {
             let report = Vec::from_iter(counts.iter().map(|((group, session), count)| {
                 CommitCount::new(*group, sessions.machine_of(*session, here), *count)
             }));
-            if !report.is_empty() && context.links().gate().level() >= Some(Level::COMMIT_SOURCES) {
+            if !report.is_empty() {
                 send(VolumeRequest::ReportCommits(report)).await;
             }
         }

@@ -44,8 +44,6 @@ struct Peer {
     /// Those and the waits for retransmissions, by their start, at which one hiccup of all links counts once.
     delays_by_start: Gauge,
     report: Option<(Instant, PeerReport)>,
-    /// The report is not the peer's own.
-    is_assumed: bool,
 }
 
 impl Peer {
@@ -125,24 +123,17 @@ impl PeerLinks {
     }
 
     pub(super) fn receive(&mut self, now: Instant, node: NodeId, report: PeerReport) {
-        let peer = self.0.entry(node).or_default();
-        (peer.report, peer.is_assumed) = (Some((now, report)), false);
-    }
-
-    pub(super) fn assume_healthy(&mut self, now: Instant, node: NodeId) {
-        let peer = self.0.entry(node).or_default();
-        (peer.report, peer.is_assumed) = (Some((now, PeerReport::default())), true);
+        self.0.entry(node).or_default().report = Some((now, report));
     }
 
     pub(super) fn report_of(&self, now: Instant, node: NodeId) -> Option<PeerReport> {
         self.0.get(&node)?.report(now).copied()
     }
 
-    /// The recent reports of the peers that share a group with this node, and whether each is the peer's own.
-    pub(super) fn reports(&self, now: Instant) -> impl Iterator<Item = (bool, &PeerReport)> {
-        let probed = self.0.values();
-        let probed = probed.filter(|it| it.baseline.is_some() || it.is_assumed);
-        probed.filter_map(move |peer| Some((!peer.is_assumed, peer.report(now)?)))
+    /// The recent reports of the peers that share a group with this node.
+    pub(super) fn reports(&self, now: Instant) -> impl Iterator<Item = &PeerReport> {
+        let probed = self.0.values().filter(|it| it.baseline.is_some());
+        probed.filter_map(move |peer| peer.report(now))
     }
 
     /// The measured links to peers that respond.

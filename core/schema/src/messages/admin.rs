@@ -91,40 +91,14 @@ messages! {
 pub struct AdminRefusal(pub Vec<RefusalReason>);
 
 impl AdminRefusal {
-    /// Separates the reasons in both texts. A reason may contain it once.
+    /// Separates the reasons in both texts.
     pub const SEPARATOR: &str = "; ";
 
-    /// The text for JSON, and for peers below level 10.
+    /// The text for JSON, and for release 0.4.0.
     #[must_use]
     pub fn released_text(&self) -> String {
         let reasons: Vec<_> = self.0.iter().map(RefusalReason::released_text).collect();
         reasons.join(Self::SEPARATOR)
-    }
-
-    /// The inverse of [`Self::released_text`]. The result has at least one reason.
-    #[must_use]
-    pub fn decode(text: &str) -> Self {
-        let mut clauses = text.split(Self::SEPARATOR).peekable();
-        let mut reasons = Vec::new();
-        while let Some(clause) = clauses.next() {
-            let pair = clauses
-                .peek()
-                .map(|next| [clause, next].join(Self::SEPARATOR));
-            let reason = match pair.as_deref().map(RefusalReason::decode) {
-                None | Some(RefusalReason::Other(_)) => RefusalReason::decode(clause),
-                Some(reason) => {
-                    clauses.next();
-                    reason
-                }
-            };
-            match (reasons.last_mut(), reason) {
-                (Some(RefusalReason::Other(unknown)), RefusalReason::Other(more)) => {
-                    unknown.extend([Self::SEPARATOR, &more]);
-                }
-                (_, reason) => reasons.push(reason),
-            }
-        }
-        Self(reasons)
     }
 }
 

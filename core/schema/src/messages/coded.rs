@@ -1,4 +1,4 @@
-//! The form in which health reasons and refusals are sent from level 10.
+//! The form in which health reasons and refusals are sent.
 
 use alloc::string::String;
 use alloc::vec::Vec;

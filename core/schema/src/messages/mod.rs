@@ -5,7 +5,7 @@
 //! | form | used for | may change |
 //! |---|---|---|
 //! | `code()` | scripts, through JSON; peers, in a [`CodedReason`] | no |
-//! | `released_text()` | JSON, stored events, and peers below level 10 | no |
+//! | `released_text()` | JSON, stored events, and some requests of 0.4.0 | no |
 //! | `Display` | people | yes |
 //!
 //! `decode` turns a released text back into a value, and no other code may inspect it.

@@ -66,7 +66,6 @@ impl VolumeSettings {
 mod tests {
     use super::*;
     use crate::ids::VolumeId;
-    use crate::level::Level;
     use crate::volume::{Setting, VolumeChange, VolumeEntry, VolumeRequest};
 
     #[test]
@@ -86,20 +85,5 @@ mod tests {
         for seconds in [0, u32::MAX.into(), u64::MAX] {
             assert_eq!(MountTimeout::after(Duration::from_secs(seconds)), None);
         }
-    }
-
-    #[test]
-    fn a_timeout_needs_mounts_that_follow_it() {
-        let level = |timeout| {
-            let settings = VolumeSettings::default().with_timeout(timeout);
-            VolumeRequest::Propose(VolumeEntry::Change {
-                id: VolumeId(2),
-                revision: 0,
-                change: VolumeChange::Configure(settings),
-            })
-            .level()
-        };
-        assert_eq!(level(MountTimeout::NEVER), Level::VOLUME_TIMEOUTS);
-        assert_eq!(level(MountTimeout::DEFAULT), Level::BATCHES);
     }
 }

@@ -86,7 +86,7 @@ impl QuotaTable {
     pub fn allowance(&self, volume: VolumeId, local: impl FnOnce() -> Usage) -> Allowance {
         match self.limited.get(&volume) {
             Some((quota, elsewhere)) => Allowance::Left(quota.left(elsewhere.plus(local()))),
-            // Below feature level 4 no table ever arrives, so `default` must not wait for one.
+            // `default` must not wait for the first table.
             None if volume > self.last_volume.max(VolumeId::DEFAULT) => Allowance::Unknown,
             None => Allowance::Unlimited,
         }

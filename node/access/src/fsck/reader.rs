@@ -13,7 +13,6 @@ use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Ino, PLACES, Place, Places};
@@ -102,11 +101,7 @@ impl<R: Runtime> Reader<R> {
                 && !line.replicas.iter().any(|it| running.contains(&it.node))
         };
         let mut lost = Vec::from_iter(self.lines.iter().filter(is_lost).cloned());
-        if !lost.is_empty()
-            && placement::outages(&self.access, Level::POOLS)
-                .await
-                .is_empty()
-        {
+        if !lost.is_empty() && placement::outages(&self.access).await.is_empty() {
             // No clone keeps the pool of a purged volume, so it is about to be dropped, and then reads as empty.
             let volumes = self.volumes().await?;
             lost.retain(|line| !line.places.pool().is_some_and(|id| volumes.is_purging(id)));
@@ -490,9 +485,6 @@ impl<R: Runtime> Reader<R> {
         progress: impl Fn(usize),
     ) -> Result<Vec<ChunkName>, FsckError> {
         let (mut damaged, mut done) = (Vec::new(), 0);
-        if self.level().await? < Level::SNAPSHOTS {
-            return Ok(damaged);
-        }
         let (mut place, mut after) = (Place(0), None);
         while let Some(next) = self.next_data_place(place) {
             let query = |_| RequestBody::DataQuery(DataQuery::VerifyOld { after });
@@ -511,18 +503,6 @@ impl<R: Runtime> Reader<R> {
             }
         }
         Ok(damaged)
-    }
-
-    /// The cluster's feature level.
-    async fn level(&self) -> Result<Level, FsckError> {
-        let give_up = self.access.runtime().now().mono + CALL_DEADLINE;
-        while self.access.runtime().now().mono < give_up {
-            match self.access.ask_master(MasterRequest::Status).await {
-                Some(MasterReply::Status(status)) => return Ok(status.level.current),
-                _ => self.pause(PAUSE).await,
-            }
-        }
-        Err(FsckError::NoMaster)
     }
 
     /// Checks that the first `len` bytes of a chunk exist at a snapshot, for the file that has it as `chunk`. `None` in a

@@ -38,7 +38,6 @@ pub(super) async fn check<R: Runtime>(
     }
     let newest = match admin::request(&reader.access, SnapshotRequest::Newest(AUDITED)).await {
         Ok(SnapshotReply::List(newest)) => newest,
-        Err(SnapshotError::Unsupported) => Vec::new(),
         _ => return Err(FsckError::NoMaster.into()),
     };
     for snapshot in newest {

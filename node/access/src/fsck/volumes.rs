@@ -16,10 +16,7 @@ pub(super) struct Volumes(Vec<VolumeInfo>);
 impl Volumes {
     /// `None` if the master is unavailable.
     pub(super) async fn fetch<R: Runtime>(access: &Access<R>) -> Option<Self> {
-        match crate::volume::list(access).await {
-            Err(VolumeError::Unsupported) => Some(Self(Vec::new())),
-            listed => listed.ok().map(Self),
-        }
+        crate::volume::list(access).await.ok().map(Self)
     }
 
     /// A purge deletes names before inodes, and a clone gets its links one by one. Either looks like damage.

@@ -16,7 +16,6 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::CompareResponse;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::scrub::{CompareRequest, Step};
 use polyfs_schema::scrub::{Digest, DigestProgress};
 
@@ -41,8 +40,6 @@ pub struct Comparison {
     pub diverged: BTreeMap<GroupId, Divergence>,
     /// What was not compared, and why, in sentences.
     pub unchecked: Vec<String>,
-    /// The only thing in `unchecked` is that the feature level allows no comparison.
-    pub is_unsupported: bool,
 }
 
 /// How the replicas of a group differ.
@@ -81,17 +78,6 @@ pub async fn compare_with_progress<R: Runtime>(
         result
             .unchecked
             .push(format!("{count} groups are unavailable"));
-    }
-    if status.level.current < Level::RESILIENCE {
-        if status.nodes.iter().filter(|node| node.replicas > 0).count() > 1 {
-            result.is_unsupported = result.unchecked.is_empty();
-            result.unchecked.push(format!(
-                "comparing replicas needs feature level {}, and the cluster is at {}: upgrade all nodes",
-                Level::RESILIENCE,
-                status.level.current
-            ));
-        }
-        return result;
     }
     let (mut failed, mut attempts) = (SortedMap::new(), SortedMap::<GroupId, usize>::new());
     let mut nodes = Vec::from_iter(running_nodes(access, status).await);

@@ -34,7 +34,7 @@ const METADATA_MOVE_POLL: Duration = Duration::from_millis(500);
 /// Lists all volumes, removed ones included, oldest first.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 4.
+/// When the cluster is unavailable.
 pub async fn list<R: Runtime>(access: &Access<R>) -> Result<Vec<VolumeInfo>, VolumeError> {
     list_with(|next| request(access, next)).await
 }
@@ -50,10 +50,7 @@ async fn list_with<F: Future<Output = Result<VolumeReply, VolumeError>>>(
     let mut all: Vec<VolumeInfo> = Vec::new();
     loop {
         let after = all.last().map_or(VolumeId(0), |it| it.id);
-        let page = match ask(VolumeRequest::Page(after)).await {
-            Err(VolumeError::ClaimsUnsupported) => return Ok(listed),
-            reply => volumes_in(reply?)?,
-        };
+        let page = volumes_in(ask(VolumeRequest::Page(after)).await?)?;
         if page.is_empty() {
             return Ok(all);
         }
@@ -103,7 +100,7 @@ pub async fn create<R: Runtime>(
 /// volume keeps its settings.
 ///
 /// # Errors
-/// As [`create`], and when a setting is turned on below its feature level.
+/// As [`create`].
 pub async fn create_with<R: Runtime>(
     access: &Access<R>,
     name: &str,
@@ -207,7 +204,7 @@ async fn defers_by_default<R: Runtime>(access: &Access<R>) -> Result<bool, Volum
     Err(VolumeError::Unavailable)
 }
 
-/// The settings of all volumes. A missing volume has the defaults, as all do below feature level 5.
+/// The settings of all volumes. A missing volume has the defaults.
 ///
 /// # Errors
 /// When the cluster is unavailable.
@@ -216,7 +213,6 @@ pub async fn settings<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, VolumeSettings>, VolumeError> {
     match request(access, VolumeRequest::Settings(None)).await {
         Ok(VolumeReply::Settings(all)) => Ok(all),
-        Err(VolumeError::SettingsUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -230,7 +226,6 @@ pub async fn writers<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, String>, VolumeError> {
     match request(access, VolumeRequest::Writers).await {
         Ok(VolumeReply::Writers(all)) => Ok(all),
-        Err(VolumeError::ExclusiveUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -251,8 +246,7 @@ async fn changed_settings<R: Runtime>(
 /// Turns settings on or off, and waits as long as healthy mounts need to follow.
 ///
 /// # Errors
-/// As [`set_quota`], when a setting is turned on below its feature level, and when a volume with several writable mounts
-/// is made exclusive.
+/// As [`set_quota`], and when a volume with several writable mounts is made exclusive.
 pub async fn configure<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
@@ -376,8 +370,7 @@ pub async fn restore<R: Runtime>(
 /// Renames an unmounted volume.
 ///
 /// # Errors
-/// As [`set_quota`], and when the volume is mounted or is `default`, or the name is taken. Below feature level 10, the master
-/// checks only the name.
+/// As [`set_quota`], and when the volume is mounted or is `default`, or the name is taken.
 pub async fn rename<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
@@ -449,7 +442,7 @@ pub(super) async fn request<R: Runtime>(
     let now = || access.runtime().now().mono;
     let deadline = now() + TIMEOUT;
     // An older master cannot decode the request, and the level known here may be out of date.
-    let mut is_supported = access.links().gate().level() >= Some(request.level());
+    let mut is_supported = access.links().gate().level().unwrap_or(Level::BASE) >= request.level();
     while now() < deadline {
         let next = match is_supported {
             true => MasterRequest::Operator(Request::Volume(request.clone())),
@@ -458,25 +451,9 @@ pub(super) async fn request<R: Runtime>(
         match access.ask_master(next).await {
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
-                return Err(match request.level() {
-                    _ if matches!(request, VolumeRequest::Release(..)) => {
-                        VolumeError::ReleaseUnsupported
-                    }
-                    _ if request.sets_timeout() => VolumeError::TimeoutUnsupported,
-                    _ if request.turns_on(Setting::Notify) => VolumeError::NotifyUnsupported,
-                    _ if request.turns_on(Setting::RootSnapshotDir) => {
-                        VolumeError::RootSnapshotDirUnsupported
-                    }
-                    Level::DECLARED_OPTIONS => VolumeError::DeclarationsUnsupported,
-                    _ if request.needs_pools() => VolumeError::PolicyUnsupported,
-                    _ if request.turns_on(Setting::SnapshotDir) => {
-                        VolumeError::SnapshotDirUnsupported
-                    }
-                    _ if request.is_for_claims() => VolumeError::ClaimsUnsupported,
-                    Level::VOLUMES => VolumeError::Unsupported,
-                    Level::EXCLUSIVE_VOLUMES => VolumeError::ExclusiveUnsupported,
-                    Level::SNAPSHOT_LIMITS => VolumeError::SnapshotLimitUnsupported,
-                    _ => VolumeError::SettingsUnsupported,
+                return Err(match request {
+                    VolumeRequest::Release(..) => VolumeError::ReleaseUnsupported,
+                    _ => VolumeError::Unsupported,
                 });
             }
             Some(MasterReply::Status(_)) => is_supported = true,
@@ -536,8 +513,7 @@ mod tests {
         assert_eq!(count(VOLUMES_MAX - 2, None), Ok((VOLUMES_MAX - 1, 1)));
         assert_eq!(count(VOLUMES_MAX - 1, None), Ok((VOLUMES_MAX, 18)));
         assert_eq!(count(VOLUMES_MAX, None), Ok((VOLUMES_MAX + 1, 19)));
-        let (old, down) = (VolumeError::ClaimsUnsupported, VolumeError::Unavailable);
-        assert_eq!(count(VOLUMES_MAX - 1, Some(&old)), Ok((VOLUMES_MAX, 2)));
+        let down = VolumeError::Unavailable;
         assert_eq!(count(VOLUMES_MAX, Some(&down)), Err(down));
     }
 }

@@ -7,7 +7,7 @@ use polyfs_schema::volume::{VolumeError, VolumeReply, VolumeRequest};
 use super::admin;
 use crate::Access;
 
-/// The last backups of all volumes. Below feature level 8 the master records none.
+/// The last backups of all volumes.
 ///
 /// # Errors
 /// When the cluster is unavailable.
@@ -32,8 +32,6 @@ async fn request<R: Runtime>(
 ) -> Result<Option<Vec<BackupInfo>>, VolumeError> {
     match admin::request(access, VolumeRequest::Backups(entry)).await {
         Ok(VolumeReply::Backups(all)) => Ok(all),
-        // That is the error for any request of level 8.
-        Err(VolumeError::ExclusiveUnsupported) => Ok(None),
         _ => Err(VolumeError::Unavailable),
     }
 }

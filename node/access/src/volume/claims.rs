@@ -11,7 +11,7 @@ use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, 
 use super::admin;
 use crate::Access;
 
-/// The claims of all volumes, removed ones included; empty below feature level 9.
+/// The claims of all volumes, removed ones included.
 ///
 /// # Errors
 /// When the cluster is unavailable.
@@ -49,7 +49,6 @@ async fn page<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, Claim>, VolumeError> {
     match admin::request(access, VolumeRequest::Claims(after)).await {
         Ok(VolumeReply::Claims(page)) => Ok(page),
-        Err(VolumeError::ClaimsUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -57,7 +56,7 @@ async fn page<R: Runtime>(
 /// Replaces or removes a volume's claim.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 9, or the volume has changed since it was read.
+/// When the cluster is unavailable, or the volume has changed since it was read.
 pub async fn set<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
@@ -69,7 +68,7 @@ pub async fn set<R: Runtime>(
 /// The volumes that a snapshot keeps from being purged.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 9.
+/// When the cluster is unavailable.
 pub async fn retained<R: Runtime>(access: &Access<R>) -> Result<BTreeSet<VolumeId>, VolumeError> {
     match admin::request(access, VolumeRequest::Retained).await? {
         VolumeReply::Retained(all) => Ok(all),

@@ -79,7 +79,7 @@ pub struct Overrides {
 /// Clones a snapshot, or the volume as it is now, and waits until the clone can be mounted.
 ///
 /// # Errors
-/// When the source is missing, the name is taken, or the cluster is unavailable or below feature level 6.
+/// When the source is missing, the name is taken, or the cluster is unavailable.
 pub async fn create<R: Runtime>(
     access: &Access<R>,
     source: &str,
@@ -193,13 +193,12 @@ pub async fn restore<R: Runtime>(
 /// The records of all volumes that began as clones.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 6.
+/// When the cluster is unavailable.
 pub async fn records<R: Runtime>(
     access: &Access<R>,
 ) -> Result<BTreeMap<VolumeId, CloneRecord>, CloneError> {
     match admin::request(access, VolumeRequest::Clones).await {
         Ok(VolumeReply::Clones(all)) => Ok(all),
-        Err(VolumeError::SettingsUnsupported) => Err(SnapshotError::Unsupported.into()),
         _ => Err(VolumeError::Unavailable.into()),
     }
 }

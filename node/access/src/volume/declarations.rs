@@ -11,7 +11,7 @@ use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, 
 use super::admin;
 use crate::Access;
 
-/// The declarations of all volumes, removed ones included; empty below feature level 10.
+/// The declarations of all volumes, removed ones included.
 ///
 /// # Errors
 /// When the cluster is unavailable.
@@ -48,7 +48,6 @@ async fn page<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, Declaration>, VolumeError> {
     match admin::request(access, VolumeRequest::Declarations(after)).await {
         Ok(VolumeReply::Declarations(page)) => Ok(page),
-        Err(VolumeError::DeclarationsUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -56,7 +55,7 @@ async fn page<R: Runtime>(
 /// Replaces a volume's declaration, unless that is newer.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 10, the volume was removed, or the declaration is too large.
+/// When the cluster is unavailable, the volume was removed, or the declaration is too large.
 pub async fn set<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,

@@ -7,7 +7,6 @@ use polyfs_master::shards::NODES_MIN;
 use polyfs_master::status::NodeState;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest};
 use thiserror::Error;
@@ -24,11 +23,6 @@ pub enum ErasureError {
         "erasure coding needs at least {min} nodes, and this cluster has {0} that are neither dead nor draining; add nodes first", min = NODES_MIN
     )]
     TooFewNodes(usize),
-    /// The cluster's feature level is too low.
-    #[error(
-        "erasure coding needs feature level 7; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    )]
-    Unsupported,
     /// The volume is missing or has changed, or the cluster is unavailable.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -43,7 +37,6 @@ pub async fn policies<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, Duration>, VolumeError> {
     match admin::request(access, VolumeRequest::ErasurePolicies).await {
         Ok(VolumeReply::ErasurePolicies(all)) => Ok(all),
-        Err(VolumeError::SettingsUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -55,7 +48,6 @@ pub async fn policies<R: Runtime>(
 pub async fn status<R: Runtime>(access: &Access<R>) -> Result<Option<ErasureStatus>, VolumeError> {
     match admin::request(access, VolumeRequest::ErasureStatus).await {
         Ok(VolumeReply::ErasureStatus(status)) => Ok(status),
-        Err(VolumeError::SettingsUnsupported) => Ok(None),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -68,10 +60,7 @@ pub async fn check_cluster<R: Runtime>(access: &Access<R>) -> Result<(), Erasure
     let ClusterView::Cluster(status) = look(access).await else {
         return Err(VolumeError::Unavailable.into());
     };
-    if status.level.current < Level::ERASURE {
-        return Err(ErasureError::Unsupported);
-    }
-    let copy_only = crate::placement::copy_only_nodes(access, status.level.current).await;
+    let copy_only = crate::placement::copy_only_nodes(access).await;
     let copy_only = copy_only.ok_or(VolumeError::Unavailable)?;
     let usable = status
         .nodes

@@ -24,7 +24,7 @@ pub struct Found {
 /// The named snapshots of one volume, oldest first.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 6.
+/// When the cluster is unavailable.
 pub async fn own<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,

@@ -42,9 +42,7 @@ pub async fn create_with<R: Runtime>(
     policy: Option<&Policy>,
 ) -> Result<VolumeInfo, VolumeError> {
     match admin::create_any(access, name, options, choices, policy).await {
-        Err(VolumeError::PolicyUnsupported | VolumeError::TooManyPools)
-            if policy == Some(&Policy::default()) =>
-        {
+        Err(VolumeError::TooManyPools) if policy == Some(&Policy::default()) => {
             admin::create_any(access, name, options, choices, None).await
         }
         result => result,
@@ -72,7 +70,6 @@ pub async fn list<R: Runtime>(
 ) -> Result<BTreeMap<VolumeId, Policy>, VolumeError> {
     match admin::request(access, VolumeRequest::Policies).await {
         Ok(VolumeReply::Policies(all)) => Ok(all),
-        Err(VolumeError::PolicyUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -98,7 +95,6 @@ pub async fn get<R: Runtime>(
 pub async fn pools<R: Runtime>(access: &Access<R>) -> Result<PoolList, VolumeError> {
     match admin::request(access, VolumeRequest::Pools).await {
         Ok(VolumeReply::Pools(list)) => Ok(list),
-        Err(VolumeError::PolicyUnsupported) => Ok(PoolList::default()),
         _ => Err(VolumeError::Unavailable),
     }
 }

@@ -17,14 +17,11 @@ use crate::Access;
 /// The schedules of all volumes that have one.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 6.
+/// When the cluster is unavailable.
 pub async fn list<R: Runtime>(
     access: &Access<R>,
 ) -> Result<BTreeMap<VolumeId, Schedule>, CloneError> {
-    match admin::request(access, VolumeRequest::Schedules)
-        .await
-        .map_err(explain)?
-    {
+    match admin::request(access, VolumeRequest::Schedules).await? {
         VolumeReply::Schedules(all) => Ok(all),
         _ => Err(VolumeError::Unavailable.into()),
     }
@@ -47,12 +44,5 @@ pub async fn set<R: Runtime>(
         ready.record.revision += 1;
         result = admin::change(access, &ready, change).await;
     }
-    result.map_err(explain)
-}
-
-fn explain(error: VolumeError) -> CloneError {
-    match error {
-        VolumeError::SettingsUnsupported => SnapshotError::Unsupported.into(),
-        other => other.into(),
-    }
+    Ok(result?)
 }

@@ -11,19 +11,18 @@ use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, 
 use super::admin;
 use crate::Access;
 
-/// The division of the cluster's used space; `None` below feature level 9.
+/// The division of the cluster's used space.
 ///
 /// # Errors
 /// When the cluster is unavailable.
-pub async fn status<R: Runtime>(access: &Access<R>) -> Result<Option<SpaceStatus>, VolumeError> {
+pub async fn status<R: Runtime>(access: &Access<R>) -> Result<SpaceStatus, VolumeError> {
     match admin::request(access, VolumeRequest::Space).await {
-        Ok(VolumeReply::Space(status)) => Ok(Some(status)),
-        Err(VolumeError::SnapshotLimitUnsupported) => Ok(None),
+        Ok(VolumeReply::Space(status)) => Ok(status),
         _ => Err(VolumeError::Unavailable),
     }
 }
 
-/// The space of each snapshot of a volume; empty below feature level 9.
+/// The space of each snapshot of a volume.
 ///
 /// # Errors
 /// When the cluster is unavailable.
@@ -33,7 +32,6 @@ pub async fn of_snapshots<R: Runtime>(
 ) -> Result<BTreeMap<Era, SnapshotSpace>, VolumeError> {
     match admin::request(access, VolumeRequest::SnapshotSpace(volume)).await {
         Ok(VolumeReply::SnapshotSpace(all)) => Ok(all),
-        Err(VolumeError::SnapshotLimitUnsupported) => Ok(BTreeMap::new()),
         _ => Err(VolumeError::Unavailable),
     }
 }
@@ -41,14 +39,11 @@ pub async fn of_snapshots<R: Runtime>(
 /// Limits the space of a volume's snapshots; `None` removes the limit.
 ///
 /// # Errors
-/// When the cluster is unavailable or below feature level 9, or the volume has changed since it was read.
+/// When the cluster is unavailable, or the volume has changed since it was read.
 pub async fn set_snapshot_limit<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
     bytes: Option<u64>,
 ) -> Result<VolumeInfo, VolumeError> {
-    match admin::change(access, volume, VolumeChange::SnapshotLimit(bytes)).await {
-        Err(VolumeError::SnapshotLimitUnsupported) if bytes.is_none() => Ok(volume.clone()),
-        result => result,
-    }
+    admin::change(access, volume, VolumeChange::SnapshotLimit(bytes)).await
 }

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Registers `new` as the successor of `old`, and returns `old` for [`finish`]. Copy a snapshot that is taken afterwards.
 ///
 /// # Errors
-/// When `old` is mounted, or the cluster is unavailable or below feature level 9.
+/// When `old` is mounted, or the cluster is unavailable.
 pub async fn begin<R: Runtime>(
     access: &Access<R>,
     old: VolumeId,

@@ -9,7 +9,6 @@ use polyfs_client::diagnosis::{IoCause, Resource};
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::snapshot::{Era, SnapshotName, SnapshotReply, SnapshotRequest};
 use polyfs_schema::time::Instant;
@@ -105,7 +104,7 @@ impl Readers {
     async fn ask_master(&self, request: impl Fn(SessionId) -> Request) -> Result<Answer, FsError> {
         let (mount, started) = (&self.mount, self.mount.now());
         let is_snapshot = mount.0.inner().lock().client.snapshot().is_some();
-        if is_snapshot || mount.level() < Level::SNAPSHOT_DIR {
+        if is_snapshot {
             return Err(FsError::NotFound);
         }
         loop {

@@ -9,7 +9,6 @@ use polyfs_collections::CompactSort as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::{NodeId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::stale::{NodeSurvey, StaleReply, StaleRequest};
 use thiserror::Error;
@@ -23,9 +22,7 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum StaleError {
     /// No node responded to the survey.
-    #[error(
-        "no reachable node serves stale mounts; they need the cluster secret, and nodes newer than release 0.2.0"
-    )]
+    #[error("no reachable node serves stale mounts; they need the cluster secret")]
     NoNode,
     /// No node that responded has a replica of the master group.
     #[error("no reachable node has the list of volumes; start another node")]
@@ -96,12 +93,9 @@ async fn ask<R: Runtime>(
     volume: &str,
 ) -> Option<(NodeId, NodeSurvey)> {
     let links = access.links();
-    let conn = access
+    access
         .in_time(links.deadline(CONNECT_DEADLINE), links.reach(node))
         .await??;
-    if !conn.peer_knows(Level::STALE_READS) {
-        return None;
-    }
     let call = Call::Stale(Box::new(StaleRequest::Survey(volume.into())));
     let (Reply::Stale(reply), _) = access.call(node, call, vec![], REPLY_DEADLINE).await? else {
         return None;

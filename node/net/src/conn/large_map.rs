@@ -7,16 +7,12 @@ use polyfs_schema::master_rpc::MasterReply;
 
 use crate::wire::{Refused, Reply};
 
-/// The response to send. `is_supported` tells whether the peer can decode [`Reply::LargeMap`].
-pub(super) fn pack(
-    body: Reply,
-    payload: Bytes,
-    is_supported: impl FnOnce() -> bool,
-) -> (Reply, Bytes) {
+/// The response to send.
+pub(super) fn pack(body: Reply, payload: Bytes) -> (Reply, Bytes) {
     let Reply::Master(MasterReply::Map { version, lines }) = &body else {
         return (body, payload);
     };
-    if lines.len() <= PAGE_LINES || !is_supported() {
+    if lines.len() <= PAGE_LINES {
         return (body, payload);
     }
     let pages = encode(lines);
@@ -79,8 +75,8 @@ mod tests {
         })
     }
 
-    fn transmit(body: Reply, is_supported: bool) -> Option<Reply> {
-        let (body, payload) = pack(body, Bytes::new(), || is_supported);
+    fn transmit(body: Reply) -> Option<Reply> {
+        let (body, payload) = pack(body, Bytes::new());
         let frame = Message::Reply { id: 1, body }.frame(vec![payload]);
         Prefix::check(&frame).ok()?;
         let (Message::Reply { body, .. }, payload) = Message::of(frame).ok()? else {
@@ -91,15 +87,13 @@ mod tests {
 
     #[test]
     fn a_payload_holds_more_regions_than_a_header() {
-        assert!(transmit(map(20_000), false) == Some(map(20_000)));
-        assert!(transmit(map(25_000), false).is_none());
-        assert!(transmit(map(180_000), true) == Some(map(180_000)));
-        assert!(transmit(map(200_000), true) == Some(Reply::Refused(Refused::Overloaded)));
+        assert!(transmit(map(180_000)) == Some(map(180_000)));
+        assert!(transmit(map(200_000)) == Some(Reply::Refused(Refused::Overloaded)));
     }
 
     #[test]
     fn a_truncated_map_is_refused() {
-        let (body, payload) = pack(map(5000), Bytes::new(), || true);
+        let (body, payload) = pack(map(5000), Bytes::new());
         for length in [1, 4, 100, payload.len() - 1] {
             assert!(matches!(
                 unpack(body.clone(), payload.slice(..length)).0,

@@ -57,8 +57,6 @@ struct Queue {
 }
 
 pub(super) struct Outbox {
-    /// False for a peer that knows no fragments or pings: all frames then leave whole and in order.
-    multiplexes: bool,
     /// Fragments may have this size however small the window is.
     fragment_bytes_min: usize,
     /// No fragment leaves while this much is in flight.
@@ -76,9 +74,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(multiplexes: bool, window: Window) -> Self {
+    pub(super) fn new(window: Window) -> Self {
         Self {
-            multiplexes,
             fragment_bytes_min: 0,
             in_flight_bytes_max: usize::MAX,
             control: VecDeque::new(),
@@ -146,9 +143,6 @@ impl Outbox {
 
     /// The bytes that a new frame of this channel would wait for.
     pub(super) fn queued_in(&self, channel: Channel) -> usize {
-        if !self.multiplexes {
-            return self.control_bytes;
-        }
         let queues = self.bulk.iter().filter(|queue| queue.channel == channel);
         queues.map(|queue| queue.bytes).sum()
     }
@@ -180,7 +174,6 @@ impl Outbox {
     fn channel_of(&self, message: &Message, frame: &Frame) -> Option<Channel> {
         let payload: usize = frame.payload.iter().map(Bytes::len).sum();
         match message {
-            _ if !self.multiplexes => None,
             Message::Append { stream, .. }
             | Message::ForwardedAppend { stream, .. }
             | Message::AppendEnd { stream } => {
@@ -275,12 +268,12 @@ impl Outbox {
 
     /// Requests a sign of life from the peer, unless one is due anyway.
     pub(super) fn ping(&mut self) {
-        self.ping_requested |= self.multiplexes && self.window.is_idle();
+        self.ping_requested |= self.window.is_idle();
     }
 
     /// The next frame that may leave now.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Frame> {
-        let measures = self.multiplexes && self.queued() > 0 && self.window.wants_ping(now);
+        let measures = self.queued() > 0 && self.window.wants_ping(now);
         if std::mem::take(&mut self.ping_requested) || measures {
             self.window.sent(now, 0);
             return Some(Message::Ping.frame(vec![]));
@@ -376,7 +369,7 @@ mod tests {
                     let whole = peer.push(fragment, bytes).unwrap();
                     sizes.extend(whole.map(|frame| Message::of(frame).unwrap().1.len()));
                 }
-                (Message::Ping, _) => assert!(outbox.multiplexes),
+                (Message::Ping, _) => {}
                 (_, payload) => sizes.push(payload.len()),
             }
             outbox.acknowledged(NOW, NOW);
@@ -387,18 +380,16 @@ mod tests {
 
     #[test]
     fn small_frames_overtake_other_streams_only() {
-        for (multiplexes, order) in [(true, [2, 50_000, MIB, 1]), (false, [MIB, 1, 50_000, 2])] {
-            let mut outbox = Outbox::new(multiplexes, Window::new(NOW, None));
-            for (stream, bytes) in [(1, MIB), (1, 1), (2, 50_000), (3, 2)] {
-                append(&mut outbox, stream, bytes).unwrap();
-            }
-            assert_eq!(deliver(&mut outbox), order);
+        let mut outbox = Outbox::new(Window::new(NOW, None));
+        for (stream, bytes) in [(1, MIB), (1, 1), (2, 50_000), (3, 2)] {
+            append(&mut outbox, stream, bytes).unwrap();
         }
+        assert_eq!(deliver(&mut outbox), [2, 50_000, MIB, 1]);
     }
 
     #[test]
     fn a_local_socket_carries_whole_frames_within_the_window() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None)).with_whole_frames(true);
+        let mut outbox = Outbox::new(Window::new(NOW, None)).with_whole_frames(true);
         append(&mut outbox, 1, MIB).unwrap();
         append(&mut outbox, 1, MIB).unwrap();
         let sent = std::iter::from_fn(|| outbox.pop(NOW));
@@ -407,7 +398,7 @@ mod tests {
 
     #[test]
     fn a_full_bulk_queue_admits_control_frames_and_can_be_cancelled() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut outbox = Outbox::new(Window::new(NOW, None));
         for bytes in [MIB, BULK_BYTES_MIN, 1] {
             while append(&mut outbox, 1, bytes).is_ok() {}
         }
@@ -418,7 +409,7 @@ mod tests {
 
     #[test]
     fn tunnels_keep_their_order_and_leave_room_for_other_frames() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut outbox = Outbox::new(Window::new(NOW, None));
         let mut relay = |id, bytes| {
             let message = Message::Tunnel {
                 id: polyfs_schema::relay::TunnelId(id),
@@ -441,7 +432,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_never_reads_cannot_queue_closes_without_end() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut outbox = Outbox::new(Window::new(NOW, None));
         let is_queued = |id: &u64| {
             let (id, body) = (polyfs_schema::relay::TunnelId(*id), TunnelMessage::Close);
             let message = Message::Tunnel { id, body };
@@ -454,7 +445,7 @@ mod tests {
 
     #[test]
     fn a_stream_with_a_commit_gets_most_turns_but_not_all() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut outbox = Outbox::new(Window::new(NOW, None));
         for (stream, bytes) in [(1, MIB / 2), (2, BULK_BYTES_MIN), (3, MIB)] {
             append(&mut outbox, stream, bytes).unwrap();
         }
@@ -478,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_short_response_overtakes_long_ones() {
-        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        let mut outbox = Outbox::new(Window::new(NOW, None));
         for (id, bytes) in [(1, MIB), (2, MIB - 1), (3, SHORT_BYTES_MAX)] {
             let body = Reply::Refused(Refused::Stopping);
             let message = Message::Reply { id, body };

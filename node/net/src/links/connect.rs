@@ -10,7 +10,7 @@ use polyfs_replication::route::Input;
 use polyfs_schema::codec;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::{ClusterId, NodeId};
-use polyfs_schema::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::level::{Levels, UnknownLevel};
 use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX};
 use polyfs_schema::security::{Principal, TlsMode};
 
@@ -96,10 +96,9 @@ impl<R: Runtime> Links<R> {
             level: self.gate().level(),
         };
         let sent = self.inner.runtime.now().mono;
-        let (identity, level, info) =
+        let (identity, info) =
             exchange(self.inner.runtime.net(), &mut sender, &mut receiver, hello).await?;
         let negotiated = Negotiated {
-            level: level.and_then(|level| self.common_level(level)),
             round_trip: Some(self.inner.runtime.now().mono.since(sent)),
             relay,
         };
@@ -134,10 +133,6 @@ impl<R: Runtime> Links<R> {
             self.track(&conn, address, info);
         }
         Ok(identity.node)
-    }
-
-    fn common_level(&self, theirs: Level) -> Option<Level> {
-        Some(theirs.min(self.gate().known().newest)).filter(|level| *level >= Level::RESILIENCE)
     }
 
     /// Accepts connections until the links are stopped.
@@ -206,11 +201,10 @@ impl<R: Runtime> Links<R> {
         let verdict = self.check_hello(&hello);
         let welcome = Message::Welcome(verdict.clone().map(|_| self.me()));
         let negotiated = Negotiated {
-            level: self.common_level(hello.levels.newest),
             round_trip: None,
             relay,
         };
-        let level = negotiated.level.filter(|_| verdict.is_ok());
+        let level = (verdict.is_ok()).then(|| hello.levels.newest.min(self.gate().known().newest));
         let mut payload = Vec::from_iter(level.map(|level| codec::encode(&level).into()));
         if level.is_some() && info.is_some() {
             handshake::adopt(&self.inner.runtime, principal, info.as_ref()).await;
@@ -296,7 +290,7 @@ impl<R: Runtime> Links<R> {
             return None;
         }
         let number = self.inner.next_number.fetch_add(1, Ordering::Relaxed);
-        let conn = Conn::start_with(
+        let conn = Conn::start(
             &self.inner.runtime,
             halves,
             peer,
@@ -359,12 +353,8 @@ fn refused(refusal: HelloRefusal) -> NetError {
     NetError::Failed(refusal.to_string())
 }
 
-/// The response to a `Hello`, the negotiated level, and the extensions.
-type Welcome = (
-    Result<NodeIdentity, HelloRefusal>,
-    Option<Level>,
-    Option<PeerInfo>,
-);
+/// The response to a `Hello`, and the extensions.
+type Welcome = (Result<NodeIdentity, HelloRefusal>, Option<PeerInfo>);
 
 async fn exchange(
     net: &impl Net,
@@ -380,8 +370,7 @@ async fn exchange(
     let frame: Frame = receiver.receive().await?;
     match Message::of(frame) {
         Ok((Message::Welcome(welcome), payload)) => {
-            let (level, info) = PeerInfo::decode_welcome(&payload)?;
-            Ok((welcome, level, info))
+            Ok((welcome, PeerInfo::decode_welcome(&payload)?))
         }
         _ => Err(NetError::Garbage("expected a handshake")),
     }

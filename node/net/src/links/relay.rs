@@ -11,7 +11,6 @@ use futures::future::{Either, select};
 use openraft_rt::AsyncRuntime as _;
 use polyfs_replication::route::Input;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::relay::{Endpoint, Routes, TunnelId, TunnelMessage, relayed_principal};
 use polyfs_schema::security::Principal;
@@ -59,9 +58,9 @@ impl<R: Runtime> Incoming for Dispatch<R> {
     }
 }
 
-/// Routes have one hop, and older peers cannot decode the messages.
+/// Routes have one hop.
 fn may_carry_tunnels(conn: &Conn) -> bool {
-    conn.relay().is_none() && conn.peer_knows(Level::RELAYS)
+    conn.relay().is_none()
 }
 
 fn host_of(address: &str) -> Option<&str> {

@@ -7,7 +7,6 @@ use futures::stream::FuturesUnordered;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_replication::route::{Action, Input, choose_relays};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::time::Instant;
 
@@ -123,7 +122,7 @@ impl<R: Runtime> Links<R> {
         for (id, peer) in peers.iter() {
             match peer.carrier() {
                 _ if *id == node || self.is_me(*id) => {}
-                Some(conn) if conn.peer_knows(Level::RELAYS) && !conn.is_stalled() => {
+                Some(conn) if !conn.is_stalled() => {
                     connected.push(*id);
                 }
                 None if peer.address.is_some() && peer.live().is_none() => others.push(*id),

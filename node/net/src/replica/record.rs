@@ -73,7 +73,7 @@ impl ReplicaRecord {
     }
 }
 
-/// Version 1 has no share. It is written until the region splits, which requires [`Level::SPLITS`].
+/// Version 1 has no share. It is written until the region splits.
 impl Stored for ReplicaRecord {
     const NAME: &'static str = "replica record";
     const VERSION: u8 = 2;

@@ -15,7 +15,6 @@ use polyfs_replication::forwarding::{
     WriterMatch,
 };
 use polyfs_schema::ids::{NodeId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::raft::PayloadSource;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
@@ -166,8 +165,6 @@ impl<R: Runtime> ChainLink<R> {
         let network = &self.network;
         let is_transferring = network.followers.lock().transferred == Some(self.vote);
         !is_transferring
-            && network.links.gate().level() >= Some(Level::ERASURE)
-            && self.conn.peer_knows(Level::ERASURE)
             && network.log.pressure() == Pressure::None
             && !network.state.shared.reserve_only()
     }
@@ -261,7 +258,6 @@ impl<R: Runtime> ChainLink<R> {
                 id: *id,
                 can_forward: !is_stalled
                     && conn.stats().is_responsive()
-                    && conn.peer_knows(Level::ERASURE)
                     && !chain.is_suspended(now, *id),
                 writer: conn
                     .path()

@@ -12,11 +12,11 @@ use futures::stream::FuturesUnordered;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{RaftCall, RaftReply};
+use polyfs_region::legacy::Rule;
 use polyfs_schema::catch_up::{
     CatchUpRequest, CatchUpResponse, KeyListing, PageHashes, StatePatch, Table,
 };
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
@@ -38,7 +38,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const VIEW_AGE_MIN: Duration = Duration::from_secs(10);
 const UNEXPECTED: &str = "the receiver has aborted the pass";
 
-/// The range of a region that can be sent by difference: one that has reached level 9.
+/// The range of a region that can be sent by difference: one whose page maps have stamps.
 pub(super) fn region_of<D: Dir>(
     group: GroupId,
     view: &StateView<D>,
@@ -46,8 +46,7 @@ pub(super) fn region_of<D: Dir>(
 ) -> Result<Option<(Space, Places)>, StoreError> {
     let waiting = Waiting::default();
     let state = ViewKv::new(view, holding, &waiting);
-    let is_stamped = group != GroupId::MASTER
-        && polyfs_region::level(&state).is_ok_and(|level| level >= Level::CATCH_UP);
+    let is_stamped = group != GroupId::MASTER && Rule::Stamps.holds(&state) == Ok(true);
     let region = is_stamped.then(|| polyfs_region::descriptor(&state).ok());
     let region = region.flatten().map(|it| (it.space, it.places));
     state.failure().map_or(Ok(region), Err)

@@ -13,7 +13,6 @@ use openraft_rt::{AsyncRuntime, Select2};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::{RaftCall, RaftReply, SnapshotPiece};
-use polyfs_schema::level::Level;
 use polyfs_store::state::{StateView, StoreError};
 
 use super::difference_sender::{Pass, region_of};
@@ -198,14 +197,8 @@ async fn send_pieces<R: Runtime>(
     }
 }
 
-/// How many pieces may be unanswered when the next is sent. An older receiver rejects pieces that get out of order.
+/// How many pieces may be unanswered when the next is sent.
 pub(super) fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
-    if !network
-        .conn()
-        .is_ok_and(|conn| conn.peer_knows(Level::RESILIENCE))
-    {
-        return 0;
-    }
     let parts = network.round_trip().as_millis() / ROUND_TRIP_PER_PIECE.as_millis();
     PIECES_AHEAD_MAX.min(parts.try_into().unwrap_or(u64::MAX))
 }

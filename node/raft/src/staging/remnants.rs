@@ -29,21 +29,18 @@ pub fn list<D: Dir>(view: &StateView<D>) -> Result<Vec<Remnant>, StoreError> {
     Ok(all.transpose()?.unwrap_or_default())
 }
 
-/// Replaces the list. Below level 10 it stores none, because an earlier release would delete the keys and keep the list.
+/// Replaces the list. Before the migration it stores none, because an older release would delete the keys and keep the list.
 ///
 /// # Errors
 /// Failures of the store.
 pub fn save<D: Dir>(batch: &mut StateBatch<'_, D>, all: &[Remnant]) -> Result<(), StoreError> {
-    let is_stored = level(batch.get_node(LEVEL_RECORD)?)? >= Level::REMNANTS;
-    match is_stored && !all.is_empty() {
+    let level = batch
+        .get_node(LEVEL_RECORD)?
+        .map(|it| Level::from_stored(&it));
+    match level.transpose()? >= Some(Level::BASE) && !all.is_empty() {
         true => batch.set_node(RECORD, &all.to_vec().to_stored()),
         false => batch.delete_node(RECORD),
     }
-}
-
-/// Decodes the node's record of the feature level.
-pub(crate) fn level(stored: Option<Vec<u8>>) -> Result<Level, StoreError> {
-    Ok(stored.map_or(Ok(Level::FIRST), |it| Level::from_stored(&it))?)
 }
 
 /// Where a remnant's keys are.

@@ -9,7 +9,6 @@ use polyfs_schema::catch_up::{Remnant, StagedDifference};
 use polyfs_schema::command::{Descriptor, RegionRecord};
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::records::key;
 use polyfs_schema::request::Space;
@@ -168,11 +167,6 @@ impl<R: Runtime> SharedState<R> {
         })
     }
 
-    /// Below level 9 nothing would read a remnant.
-    fn keeps_remnants(&self) -> Result<bool, StoreError> {
-        Ok(remnants::level(self.get_node(LEVEL_RECORD)?)? >= Level::CATCH_UP)
-    }
-
     /// A replica's estimated horizon, as it was last saved.
     fn saved_horizon(&self, replica: (GroupId, ReplicaId)) -> Option<Timestamp> {
         let saved = Horizons::from_stored(&self.get_node(HORIZONS_RECORD).ok()??).ok()?;
@@ -192,7 +186,7 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<Vec<Remnant>, StoreError> {
         let (mut all, record) = (self.shared.remnants(), self.record());
         all.retain(|it| !staged.is_some_and(|staged| is_base_of(it, staged)));
-        if self.group == GroupId::MASTER || !self.shared.keeps_remnants()? {
+        if self.group == GroupId::MASTER {
             return Ok(all);
         }
         let region =
@@ -224,7 +218,7 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<(), StoreError> {
         let (shared, group) = (&self.shared, child.birth.group);
         let is_empty = shared.record(group)?.is_some_and(|it| it.applied.is_none());
-        if !is_empty || !shared.keeps_remnants()? {
+        if !is_empty {
             return Ok(());
         }
         let stored = child.records.iter().find(|it| it.0 == key::descriptor());

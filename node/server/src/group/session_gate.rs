@@ -14,7 +14,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_region::lazy_ends;
 use polyfs_schema::ids::{GroupId, ReplicaId, SessionId};
 use polyfs_schema::kv::KvError;
-use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Refusal, Space};
 use polyfs_schema::session_ends::{FenceReport, FenceRole, SessionSet};
@@ -103,15 +102,13 @@ impl SessionGate {
         Arc::clone(&self.fence)
     }
 
-    /// The replica has begun to lead in a new term. It asks the master whatever level it knows, which may be outdated.
+    /// The replica has begun to lead in a new term, and may have missed the ends of sessions.
     pub(super) fn begin_term<R: Runtime>(&self, links: &Links<R>) {
         let has_master =
             links.gate().level().is_some() || !links.replicas_of(GroupId::MASTER).is_empty();
-        let may_have_missed_ends =
-            has_master && links.gate().known().newest >= Level::LAZY_SESSION_ENDS;
         let mut state = self.state.lock();
         state.offered = None;
-        if may_have_missed_ends {
+        if has_master {
             state.ticket = self.fence.issue();
         }
     }

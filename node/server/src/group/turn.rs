@@ -26,6 +26,7 @@ use super::session_gate::SessionGate;
 pub(super) struct Turn {
     leading: Box<dyn Leading>,
     now: Now,
+    /// The level that its commands carry.
     level: Level,
     /// `None` if a split requires a new state machine.
     outputs: Option<Vec<Output>>,
@@ -50,10 +51,9 @@ impl Turn {
                 outputs.extend(std::iter::from_fn(|| self.leading.poll_output()));
             }
             // Missed ends share a commit that is needed anyway.
-            if self.level >= Level::LAZY_SESSION_ENDS
-                && outputs
-                    .iter()
-                    .any(|it| matches!(it, Output::Propose { .. }))
+            if outputs
+                .iter()
+                .any(|it| matches!(it, Output::Propose { .. }))
                 && let Some(ended) = gate.take_new_ends()
             {
                 self.leading.record_ends(state, &ended)?;

@@ -4,7 +4,6 @@ use polyfs_master::controller::Liveness;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::session_ends::SessionSet;
 
 use crate::master::leader::MasterLeader;
@@ -12,7 +11,7 @@ use crate::master::leader::MasterLeader;
 /// The nodes that may be alive; `None` unless this is the master, and a session is absent.
 pub(super) fn nodes_to_poll<R: Runtime>(master: &MasterLeader<R>) -> Option<Vec<NodeId>> {
     master.with_sessions(|sessions, now, _| sessions.absent(now.mono).next())??;
-    let state = master.state().filter(|it| it.level >= Level::COURTESY)?;
+    let state = master.state()?;
     master.with_term(|it, now| {
         let can_judge = it.controller.can_judge(now.mono, &state);
         let is_alive = |node: &NodeId| it.controller.liveness(now.mono, *node) == Liveness::Alive;

@@ -9,7 +9,6 @@ use polyfs_master::volume::{CopyRequest, Sweep, TreeCopy};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::request::MetaReply;
 use polyfs_schema::snapshot::VolumeEra;
@@ -83,9 +82,7 @@ fn progress_entry<R: Runtime>(
     id: VolumeId,
     copy: &TreeCopy,
 ) -> Option<Entry> {
-    let state = master
-        .state()
-        .filter(|it| it.level >= Level::RESUMABLE_CLONES)?;
+    let state = master.state()?;
     let progress = copy.progress()?;
     let is_new = state.catalog.copy_progress(id) != Some(&progress);
     is_new.then_some(Entry::Clone(CloneEntry::Progress(id, progress)))

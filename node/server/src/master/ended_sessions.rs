@@ -9,7 +9,6 @@ use polyfs_master::session_ends;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::session_ends::SessionSet;
@@ -100,17 +99,11 @@ async fn ask<R: Runtime>(
     may_forward: bool,
 ) -> Option<SessionSet> {
     let conn = master.context.links().reach(node).await?;
-    let call = match conn.peer_knows(Level::LAZY_SESSION_ENDS) {
-        true => Call::EndedSessions { may_forward },
-        // A linearizable response from an earlier release shows that the cluster is below level 9.
-        false => Call::Master(MasterRequest::Operator(Request::Settings)),
-    };
+    let call = Call::EndedSessions { may_forward };
     let deadline = master.context.links().deadline(REQUEST_DEADLINE);
-    // On this very connection, since another might lead to an upgraded process.
     let response = R::Async::timeout(deadline, conn.call(call, vec![])).await;
     match response.ok()?.ok()?.0 {
         Reply::EndedSessions(ended) => Some(ended),
-        Reply::Master(_) => Some(SessionSet::default()),
         _ => None,
     }
 }

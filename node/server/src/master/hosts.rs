@@ -5,7 +5,6 @@ use polyfs_master::state::MasterState;
 use polyfs_master::state::hosts::{self, Decision};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::host::{HostReply, HostRequest};
-use polyfs_schema::level::Level;
 
 use crate::master::leader::MasterLeader;
 
@@ -15,9 +14,6 @@ pub(super) async fn respond<R: Runtime>(
     state: &MasterState,
     request: HostRequest,
 ) -> Option<HostReply> {
-    if state.level < Level::HOST_REPORTS {
-        return None;
-    }
     let now = master.context.runtime().now().wall;
     let (reporter, report) = match request {
         HostRequest::List => return Some(HostReply::Hosts(hosts::list(state, now))),

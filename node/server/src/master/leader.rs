@@ -111,7 +111,8 @@ impl<R: Runtime> MasterLeader<R> {
 
     /// The applied state. There is none before the [migration](crate::legacy), so no service of the master runs until then.
     pub(crate) fn state(&self) -> Option<Arc<MasterState>> {
-        self.state_at_any_level().filter(|it| it.level >= Level::BASE)
+        self.state_at_any_level()
+            .filter(|it| it.level >= Level::BASE)
     }
 
     pub(crate) fn state_at_any_level(&self) -> Option<Arc<MasterState>> {

@@ -4,7 +4,6 @@ use polyfs_master::entry::Entry;
 use polyfs_master::mirrors::{Decision, MirrorRequest};
 use polyfs_master::operator::Answer;
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::level::Level;
 
 use crate::master::leader::MasterLeader;
 
@@ -17,7 +16,7 @@ pub(super) async fn respond<R: Runtime>(
     request: MirrorRequest,
 ) -> Option<Answer> {
     for _ in 0..DECISIONS_MAX {
-        let state = master.state().filter(|it| it.level >= Level::SNAPSHOTS)?;
+        let state = master.state()?;
         match master
             .with_term(|term_state, now| term_state.mirrors.decide(now, &state.mirrors, &request))?
         {

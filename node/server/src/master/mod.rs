@@ -44,7 +44,7 @@ use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
-use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::level::Levels;
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
@@ -174,12 +174,6 @@ impl<R: Runtime> Master<R> {
                 };
                 self.open_session(token, mount, entry).await
             }
-            // An earlier replica could not decode the entry.
-            MasterRequest::OpenWriter(_)
-                if self.leader.state()?.level < Level::EXCLUSIVE_VOLUMES =>
-            {
-                None
-            }
             MasterRequest::OpenWriter(request) => {
                 let applicant = Applicant::writer(token, &request);
                 if let Some(refusal) = self.refuse_writer(&applicant).await? {
@@ -204,7 +198,6 @@ impl<R: Runtime> Master<R> {
                 Some(MasterReply::Closed)
             }
             MasterRequest::Map => {
-                // A mount of release 0.2.0 waits for only 500 ms.
                 match self.leader.scan_interval() / 3 {
                     interval if interval.is_zero() => self.leader.read_index().await?,
                     interval => self.map_rounds.confirm_every(interval).await?,
@@ -230,11 +223,6 @@ impl<R: Runtime> Master<R> {
                 .await
                 .map(MasterReply::Task),
             MasterRequest::Join(joiner) => self.join(join_entry(joiner)).await,
-            MasterRequest::JoinCopyOnly(_)
-                if self.leader.state()?.level < Level::COPY_ONLY_NODES =>
-            {
-                None
-            }
             MasterRequest::JoinCopyOnly(joiner) => self.join(Entry::JoinCopyOnly(joiner)).await,
             MasterRequest::Operator(request) => self
                 .operate(token, &mount.address, request)
@@ -276,7 +264,7 @@ impl<R: Runtime> Master<R> {
         entry: Entry,
     ) -> Option<MasterReply> {
         if let Some(token) = token {
-            // An invalid token must not cause log entries. Below level 4 there is no valid one.
+            // An invalid token must not cause log entries.
             self.leader.read_index().await?;
             if polyfs_master::state::tokens::rights(&*self.leader.state()?, token, None).is_none() {
                 return Some(MasterReply::NoVolume);
@@ -360,7 +348,6 @@ impl<R: Runtime> Master<R> {
                 .map(Answer::Host),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
-            Request::SetTags(_) if state.level < Level::POOLS => None,
             Request::SetTags(report) => {
                 Some(match self.leader.propose(Entry::SetTags(report)).await? {
                     Applied::Done => Answer::Done { losses: Vec::new() },
@@ -465,10 +452,7 @@ impl<R: Runtime> Master<R> {
         peer: &str,
     ) -> Option<MasterReply> {
         self.leader.read_index().await?;
-        let state = self
-            .leader
-            .state()
-            .filter(|it| it.level >= Level::COURTESY)?;
+        let state = self.leader.state()?;
         if courtesy::is_patient(&state, session) != is_patient {
             let entry = Entry::SetPatient(session, is_patient);
             self.leader.propose(entry).await?;

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use polyfs_master::state::write_losses;
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::level::Level;
 use polyfs_schema::mount_health::{
     HealthReport, MountHealth, MountHealthReply, MountHealthRequest,
 };
@@ -22,8 +21,7 @@ pub(super) async fn respond<R: Runtime>(
     peer: &str,
     request: MountHealthRequest,
 ) -> Option<MountHealthReply> {
-    let state = master.state();
-    let state = state.filter(|it| it.level >= Level::MOUNT_HEALTH)?;
+    let state = master.state()?;
     match request {
         MountHealthRequest::Report(mut report) => {
             if report.mount.host.is_empty() {

@@ -15,7 +15,6 @@ use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, SessionId};
-use polyfs_schema::level::Level;
 use polyfs_schema::session_ends::{FenceReport, SessionSet};
 use polyfs_schema::volume::Phase;
 
@@ -55,8 +54,7 @@ impl<R: Runtime> SessionEnds<R> {
             if self.pass().await == Some(true) {
                 // Each pass surveys all regions that still wait for their election.
                 let open = self.leader.with_term(|it, _| it.ends.open_regions().len());
-                let has_surveys = context.links().gate().level() >= Some(Level::LAZY_SESSION_ENDS);
-                let surveyed = open.filter(|_| has_surveys).unwrap_or(0);
+                let surveyed = open.unwrap_or(0);
                 context
                     .runtime()
                     .sleep(PAUSE + scan_interval(surveyed) * 2)
@@ -71,10 +69,7 @@ impl<R: Runtime> SessionEnds<R> {
         self.leader.with_term(|_, _| ())?;
         let state = self.leader.state()?;
         self.leader.with_term(|it, _| it.ends.follow(&state))?;
-        let targets = match state.level >= Level::LAZY_SESSION_ENDS {
-            true => self.survey(&state).await?,
-            false => self.all_open_regions()?,
-        };
+        let targets = self.survey(&state).await?;
         let is_saturated = self.leader.context.replica_context().lull.is_saturated();
         let due = self.leader.with_term(|it, now| {
             let is_urgent = is_urgent(&state, &it.cuts) && !is_saturated;
@@ -131,20 +126,6 @@ impl<R: Runtime> SessionEnds<R> {
             Reply::SessionsFenced(reports) => Some((node, reports)),
             _ => None,
         }
-    }
-
-    /// Below level 9 a node may run an earlier release, which trusts only a region's log.
-    fn all_open_regions(&self) -> Option<Vec<Target>> {
-        let target = |group| {
-            let reported = self.leader.reported_leader(group);
-            Some(Target {
-                group,
-                node: reported.or_else(|| self.leader.groups.leader_of(group))?,
-                is_awake: false,
-            })
-        };
-        let open = self.leader.with_term(|it, _| it.ends.open_regions())?;
-        Some(open.into_iter().filter_map(target).collect())
     }
 
     async fn notify_region(&self, target: Target, epoch: Epoch, sessions: Vec<SessionId>) {

@@ -12,7 +12,6 @@ use polyfs_master::state::MasterState;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
 use polyfs_schema::ids::{Renewal, SessionId};
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::place::Ino;
 use polyfs_schema::security::PublicKey;
@@ -67,7 +66,7 @@ pub(super) async fn respond<R: Runtime>(
     token: Option<PublicKey>,
     request: SnapshotRequest,
 ) -> Option<SnapshotReply> {
-    let state = master.state().filter(|it| it.level >= Level::SNAPSHOTS)?;
+    let state = master.state()?;
     Some(match request {
         SnapshotRequest::Create(new) => create(master, &new, IfAbsent::EndSession).await?,
         SnapshotRequest::CreateUnlessAbsent(new) => create(master, &new, IfAbsent::Fail).await?,

@@ -4,7 +4,6 @@ use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::operator::Answer;
 use polyfs_master::state::{MasterState, tokens};
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::level::Level;
 use polyfs_schema::security::{TokenEntry, TokenRequest, TokenResponse};
 
 use crate::master::leader::MasterLeader;
@@ -24,9 +23,6 @@ pub(super) async fn respond<R: Runtime>(
         }
         TokenRequest::VolumeName(token) => {
             TokenResponse::VolumeName(tokens::volume_name(state, token).map(Into::into))
-        }
-        TokenRequest::Create(_) if state.level < Level::VOLUMES => {
-            return refuse(polyfs_access::security::LEVEL_TOO_LOW.into());
         }
         TokenRequest::Create(token) => {
             let volume = token.volume.clone();

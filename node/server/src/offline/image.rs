@@ -17,6 +17,7 @@ use polyfs_raft::store::{STATE_FILE, StoreConfig, lost_batch};
 use polyfs_raft::{machines, retired};
 use polyfs_recovery::{Inventory, ReplicaSummary};
 use polyfs_region as region;
+use polyfs_region::legacy::Rule;
 use polyfs_region::offline::Extract;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead as _};
@@ -233,8 +234,7 @@ impl<K: Disk> Image<K> {
         }
         let state = self.state(record);
         Extract::visit(&state, sink)?;
-        // Only level 8 can mark a part of a chunk as lost.
-        match self.level >= Level::LOST_RANGES {
+        match Rule::LostRanges.holds_at(self.level) {
             true => region::offline::visit_held_ranges(&state, sink),
             false => Ok(()),
         }

@@ -24,7 +24,6 @@ use polyfs_recovery::{
 };
 use polyfs_schema::ids::{GroupId, Lineage, NodeId};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
-use polyfs_schema::level::Level;
 use polyfs_schema::node::Peers;
 use polyfs_schema::node::VoteRecord;
 use polyfs_schema::records::key::Kind;
@@ -59,7 +58,7 @@ pub fn add_survivor<K: Disk>(
         })?;
         progress(index + 1, total);
     }
-    if inventory.level >= Level::ERASURE {
+    if crate::legacy::reports_shards(inventory.level) {
         survivors.shards.add_node(node);
     }
     visit_shards(image, &mut |id, hash| survivors.shards.add(node, id, hash))?;

@@ -12,7 +12,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_replication::detector::Detector;
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::RAFT_HEARTBEAT;
 use polyfs_schema::time::Instant;
 
@@ -105,13 +104,9 @@ impl<R: Runtime> FailureMonitor<R> {
         detector.with(|it, now| it.note_transfer(now, bytes, rate));
         let (mut nodes, mut conns) = (Vec::new(), Vec::new());
         for node in self.peers.0.iter().copied() {
-            match links.to(node) {
-                Some(conn) if conn.peer_knows(Level::FAILURE_DETECTOR) => {
-                    nodes.push(node);
-                    conns.push(conn);
-                }
-                Some(_) => detector.with(|it, now| it.assume_healthy(now, node)),
-                None => {}
+            if let Some(conn) = links.to(node) {
+                nodes.push(node);
+                conns.push(conn);
             }
         }
         let due = detector.with(|it, now| it.begin_probes(now, &nodes));

@@ -12,7 +12,6 @@ use polyfs_raft::node_records::HORIZONS_RECORD;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::catch_up::Remnant;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::stale::Horizons;
 use polyfs_schema::stored::Stored as _;
@@ -110,7 +109,7 @@ impl<R: Runtime> HorizonTracker<R> {
     /// Call it every second. The next checkpoint makes the record durable together with the state that it describes.
     pub(crate) async fn update(&self) {
         if self.sample()
-            && self.context.links().gate().level() >= Some(Level::STALE_READS)
+            && !self.context.links().gate().awaits_migration()
             && !self.context.state().reserve_only()
         {
             self.context.state().timeline().request_save();

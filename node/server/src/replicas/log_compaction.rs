@@ -20,7 +20,6 @@ use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::forwarding::LOG_RETENTION;
 use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::FOLLOWER_KEEPS_LOG;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
@@ -160,7 +159,6 @@ impl<R: Runtime> LogCompactor<R> {
             }
         }
         let is_wasteful = slowest < upto
-            && links.gate().level() >= Some(Level::CATCH_UP)
             && log_space::is_mostly_overwritten(self.context.log(), group, slowest + 1);
         is_wasteful.then_some(upto)
     }

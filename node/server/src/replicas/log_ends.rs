@@ -15,7 +15,6 @@ use polyfs_raft::replica::Replica;
 use polyfs_replication::log_ends::LogEnds;
 use polyfs_replication::sleepers::Sleepers;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::RAFT_HEARTBEAT;
 use polyfs_schema::request::Space;
 use polyfs_schema::stale::{LogEndsAndWakeups, StaleReply, StaleRequest};
@@ -206,15 +205,11 @@ impl<R: Runtime> LogEndPoller<R> {
         node: NodeId,
         groups: Vec<GroupId>,
     ) -> Option<(Weak<Conn>, LogEndsAndWakeups)> {
-        let conn = self.context.links().to(node);
-        let conn = conn.filter(|it| it.peer_knows(Level::STALE_READS))?;
+        let conn = self.context.links().to(node)?;
         let weak = Arc::downgrade(&conn);
         let last = self.hibernated.lock().positions.get(&node).cloned();
         let position = last.filter(|it| it.0.ptr_eq(&weak)).map(|it| it.1);
-        let request = match conn.peer_knows(Level::WAKE_JOURNALS) {
-            true => StaleRequest::LogEndsAndWakeups(groups, position),
-            false => StaleRequest::LogEnds(groups),
-        };
+        let request = StaleRequest::LogEndsAndWakeups(groups, position);
         let (Reply::Stale(reply), _) = conn
             .call(Call::Stale(Box::new(request)), vec![])
             .await
@@ -222,13 +217,8 @@ impl<R: Runtime> LogEndPoller<R> {
         else {
             return None;
         };
-        let reply = match *reply {
-            StaleReply::LogEndsAndWakeups(reply) => reply,
-            StaleReply::LogEnds(running) => LogEndsAndWakeups {
-                running,
-                ..LogEndsAndWakeups::default()
-            },
-            _ => return None,
+        let StaleReply::LogEndsAndWakeups(reply) = *reply else {
+            return None;
         };
         Some((weak, reply))
     }

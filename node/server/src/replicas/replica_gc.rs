@@ -101,8 +101,10 @@ impl<R: Runtime> ReplicaGc<R> {
     }
 
     async fn is_fully_replicated(&self) -> bool {
-        let request = TypedStatus::request(self.context.links().gate().level());
-        let reply = self.master_client.ask_master(request).await;
+        let reply = self
+            .master_client
+            .ask_master(MasterRequest::TypedStatus)
+            .await;
         let Some(TypedStatus {
             status, reasons, ..
         }) = reply.and_then(TypedStatus::from_reply)

@@ -19,7 +19,6 @@ use polyfs_raft::repair::Repairer;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::Checked;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::scrub::{Bookmark, ScrubPass, ScrubPosition, ScrubStatus};
 use polyfs_schema::stored::Stored;
@@ -144,8 +143,9 @@ impl<R: Runtime> Scrubber<R> {
         Option::<ScrubPass>::from_stored(&bytes).ok()?
     }
 
+    /// Whether a master has confirmed that the cluster needs no migration.
     fn has_pass_records(&self) -> bool {
-        self.context.links().gate().level() >= Some(Level::RESUMABLE_SCRUBS)
+        self.context.links().gate().level().is_some()
     }
 
     async fn scrub_if_due(&self) -> Result<(), NodeError> {

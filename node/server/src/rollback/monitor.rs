@@ -19,7 +19,6 @@ use polyfs_replication::history::CommittedHistory;
 use polyfs_replication::rollback;
 use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_HEARTBEAT, REQUEST_DEADLINE};
 pub use polyfs_schema::rollback::PositionReport;
 use polyfs_schema::stored::Stored as _;
@@ -309,8 +308,7 @@ impl<R: Runtime> Monitor<R> {
                 .retain_held(|group, id| self.stays_held(group, id));
             let alerts = self.own_alerts();
             let broadcasts = self.state.lock().should_broadcast(alerts);
-            let mut conns = links.connections();
-            conns.retain(|(_, conn)| conn.peer_knows(Level::RESILIENCE));
+            let conns = links.connections();
             let numbers = Vec::from_iter(conns.iter().map(|(peer, it)| (*peer, it.number())));
             let selected = self.state.lock().select_peers(&numbers, || self.partners());
             for (peer, conn) in conns {

@@ -11,7 +11,6 @@ use polyfs_region::sealed;
 use polyfs_schema::clone::CloneQuery;
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout, Ownership, ShardId};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::level::Level;
 use polyfs_schema::request::{
     Answer, ChunkName, DataQuery, DataReply, MetaQuery, MetaReply, RequestBody, Space,
 };
@@ -127,10 +126,6 @@ impl<R: Runtime> ShardService<R> {
         request: ShardRequest,
         payload: Bytes,
     ) -> Result<ShardReply, ShardError> {
-        // An older release would sweep the shards away. Once the node has recorded the level, no such release opens its store.
-        if self.context.links().gate().level() < Some(Level::ERASURE) {
-            return Err(ShardError::Unavailable);
-        }
         let store = &self.store;
         match request {
             ShardRequest::Put { id, hash } => store
