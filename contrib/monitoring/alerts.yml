@@ -149,7 +149,7 @@ groups:
           summary: "Operations on {{ $labels.volume }} on {{ $labels.host }} failed with EIO."
           description: "Read the log of the mount."
       - alert: PolyFSWritesLost
-        # The counter covers mounts and clusters below feature level 10.
+        # The counter covers mounts whose reports do not reach the master.
         expr: >-
           min by (job, volume, host, mountpoint) (polyfs_mount_write_loss_age_seconds) < 3600
           or max by (job, volume, host, mountpoint) (increase(polyfs_mount_write_losses_total[1h])) > 0

@@ -6,7 +6,6 @@ use polyfs_access::status::ClusterView;
 use polyfs_access::volume::backups;
 use polyfs_cli_support::format::{table, utc};
 use polyfs_schema::escape::escaped;
-use polyfs_schema::level::Level;
 use polyfs_schema::volume::backup::BackupInfo;
 use serde::Serialize;
 
@@ -27,9 +26,6 @@ impl Backups {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         Self(match known {
             ClusterView::Headless(_) => None,
-            ClusterView::Cluster(status) if status.level.current < Level::BACKUP_STATUS => {
-                Some(Vec::new())
-            }
             ClusterView::Cluster(_) => {
                 let listed = tokio::time::timeout(TIMEOUT, backups::list(access)).await;
                 listed.ok().and_then(Result::ok)

@@ -16,7 +16,6 @@ use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_docker::{agent, plugin, uninstall};
 use polyfs_schema::host::{HostReply, HostRequest};
-use polyfs_schema::level::Level;
 use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::disk_key::AgentKey;
 use polyfs_supervisor::local_host::LocalHost;
@@ -91,11 +90,9 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     let (reporter, report) = host.report()?;
     let access = connect(host).await?;
     output::print(&access.cluster().to_string())?;
-    let level = access.links().gate().level();
     match polyfs_access::hosts::request(&access, HostRequest::Report(reporter, report)).await {
         Some(HostReply::TooLarge) => bail!("the report is too large for the master to keep"),
         Some(_) => Ok(()),
-        None if level.is_some_and(|level| level < Level::HOST_REPORTS) => Ok(()),
         None => bail!("cannot reach the master"),
     }
 }

@@ -4,7 +4,6 @@ use polyfs_access::shard_health;
 use polyfs_access::status::ClusterView;
 use polyfs_cli_support::format::bytes;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::shard_health::ErasureStatus;
 use serde::Serialize;
 
@@ -17,10 +16,8 @@ pub(crate) struct SealedBlocks(Option<ErasureStatus>);
 impl SealedBlocks {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            ClusterView::Cluster(status) if status.level.current >= Level::ERASURE => {
-                Self(shard_health::status(access).await)
-            }
-            ClusterView::Cluster(_) | ClusterView::Headless(_) => Self(None),
+            ClusterView::Cluster(_) => Self(shard_health::status(access).await),
+            ClusterView::Headless(_) => Self(None),
         }
     }
 

@@ -20,7 +20,6 @@ use polyfs_schema::host::{
     Reporter, UnappliedOption,
 };
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_supervisor::local_host::LocalHost;
 use serde::Serialize;
@@ -33,7 +32,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Reports a node's host in the background, as soon as the cluster has a quorum and feature level 8. Dropping it ends that.
+/// Reports a node's host in the background, as soon as the cluster has a quorum. Dropping it ends that.
 pub(crate) struct NodeReport(tokio::task::AbortHandle);
 
 impl NodeReport {
@@ -191,7 +190,6 @@ async fn list(
 ) -> Result<Vec<(Reporter, HostReport)>, ()> {
     let reply = match node {
         None => hosts::request(access, HostRequest::List).await,
-        Some(_) if access.links().gate().level() < Some(Level::HOST_REPORTS) => None,
         Some(node) => {
             let call = Call::Master(MasterRequest::Operator(Request::Host(HostRequest::List)));
             match access.call(node, call, Vec::new(), LIST_TIMEOUT).await {
@@ -206,14 +204,7 @@ async fn list(
     }
 }
 
-/// Restores the local agent's problems that the cluster's feature level kept out of its stored report.
-fn add_unsent(reports: &mut [(Reporter, HostReport)], (agent, local): (Reporter, HostReport)) {
-    if let Some((_, stored)) = reports.iter_mut().find(|(reporter, _)| *reporter == agent) {
-        stored.problems = local.problems;
-    }
-}
-
-/// What is known about the cluster's hosts. Below feature level 8, that is only the local agent's report.
+/// What is known about the cluster's hosts.
 #[derive(Default)]
 pub(crate) struct Hosts {
     nodes: BTreeMap<NodeId, HostReport>,
@@ -233,14 +224,9 @@ impl Hosts {
             attempts.extend(others.map(|node| list(access, Some(node)).boxed()));
         }
         match tokio::time::timeout(LIST_TIMEOUT, select_ok(attempts)).await {
-            Ok(Ok((mut reports, _))) => {
-                if access.links().gate().level() < Some(Level::AGENT_PROBLEMS)
-                    && let Some(local) = LocalHost::detect().and_then(|host| host.report().ok())
-                {
-                    add_unsent(&mut reports, local);
-                }
+            Ok(Ok((reports, _))) => {
                 let mut hosts = Self::new(reports, Advisor::local());
-                hosts.advisor.launcher = hosts.launcher(access.links().gate().level());
+                hosts.advisor.launcher = hosts.launcher();
                 hosts
             }
             Ok(Err(())) | Err(_) => Self::local(),
@@ -294,15 +280,14 @@ impl Hosts {
         names
     }
 
-    /// What starts the native nodes. Releases before feature level 10 do not report their unit.
-    fn launcher(&self, level: Option<Level>) -> Launcher {
+    /// What starts the native nodes.
+    fn launcher(&self) -> Launcher {
         let native = self
             .nodes
             .values()
             .filter(|it| it.installation == Installation::Native);
         let units = native.clone().filter(|it| it.orchestrator_id.is_some());
         match (units.count(), self.advisor.launcher) {
-            (0, Launcher::Operator) if level < Some(Level::AGENT_PROBLEMS) => Launcher::Unknown,
             (0, local) => local,
             (count, _) if count == native.count() => Launcher::Units,
             _ => Launcher::Unknown,
@@ -493,18 +478,6 @@ pub(crate) mod tests {
             json!({ "code": "shadowed_volume", "host": "b", "volume": "db", "command": command })
         );
         assert!(text.contains("volume db on a") && text.contains(command));
-    }
-
-    #[test]
-    fn the_local_host_shows_problems_that_it_could_not_send() {
-        let stored = |name: &str| (Reporter::Agent(name.into()), swarm_host(name));
-        let (mut reports, mut local) = ([stored("a"), stored("b")], stored("b"));
-        local
-            .1
-            .problems
-            .push(HostProblem::StrandedFiles("/d".into()));
-        add_unsent(&mut reports, local.clone());
-        assert_eq!(reports, [stored("a"), local]);
     }
 
     #[test]

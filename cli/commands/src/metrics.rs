@@ -21,7 +21,6 @@ use polyfs_daemon::handle::NodeHandle;
 use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::metrics::{Load, MountReport, MountReports};
 use serde_json::{Value, json};
@@ -167,19 +166,14 @@ impl Exporter {
             };
             is_reachable = true;
             series::cluster(out, &status);
-            let level = status.level.current;
-            if let Some(health) = polyfs_access::mount_health::list(access, level).await {
+            if let Some(health) = polyfs_access::mount_health::list(access).await {
                 mount_health::series(out, &health);
             }
-            if status.level.current >= Level::ERASURE
-                && let Ok(blocks) = volume::erasure::status(access).await
-            {
+            if let Ok(blocks) = volume::erasure::status(access).await {
                 series::sealed_blocks(out, &blocks.unwrap_or_default());
             }
             let mut space = None;
-            if status.level.current >= Level::USED_SPACE
-                && let Ok(Some(found)) = volume::space::status(access).await
-            {
+            if let Ok(found) = volume::space::status(access).await {
                 series::space(out, space.insert(found));
             }
             if let Ok(volumes) = volume::list(access).await {
@@ -187,24 +181,20 @@ impl Exporter {
                 series::claims(out, &volumes, &claims);
                 series::volumes(out, volumes, space.as_ref());
             }
-            if status.level.current >= Level::SNAPSHOTS
-                && let Some(MirrorReply::Mirrors(all)) =
-                    mirrors::request(access, MirrorRequest::List).await
+            if let Some(MirrorReply::Mirrors(all)) =
+                mirrors::request(access, MirrorRequest::List).await
             {
                 series::mirrors(out, &all);
             }
-            if status.level.current >= Level::BACKUP_STATUS
-                && let Ok(all) = volume::backups::list(access).await
-            {
+            if let Ok(all) = volume::backups::list(access).await {
                 series::backups(out, &all);
             }
-            if status.level.current >= Level::POOLS
-                && let Some(placed) = placement::status(access, status.level.current).await
+            if let Some(placed) = placement::status(access).await
                 && let Ok(all) = volume::policy::list(access).await
             {
                 policies::series(out, &placed, &all);
             }
-            if let Some(nodes) = placement::copy_only_nodes(access, status.level.current).await {
+            if let Some(nodes) = placement::copy_only_nodes(access).await {
                 policies::copy_only_series(out, &status.nodes, &nodes);
             }
             known = Some(ClusterView::Cluster(status));

@@ -8,7 +8,6 @@ use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
 use polyfs_schema::escape::escaped;
-use polyfs_schema::level::Level;
 use serde::Serialize;
 
 use crate::cluster::ClusterAccess;
@@ -21,9 +20,6 @@ impl Mirrors {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         Self(match known {
             ClusterView::Headless(_) => None,
-            ClusterView::Cluster(status) if status.level.current < Level::SNAPSHOTS => {
-                Some(Vec::new())
-            }
             ClusterView::Cluster(_) => match mirrors::request(access, MirrorRequest::List).await {
                 Some(MirrorReply::Mirrors(all)) => Some(all),
                 _ => None,

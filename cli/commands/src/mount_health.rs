@@ -58,7 +58,7 @@ impl ProblemRow {
 impl Mounts {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         Self(match known {
-            ClusterView::Cluster(status) => mount_health::list(access, status.level.current).await,
+            ClusterView::Cluster(_) => mount_health::list(access).await,
             ClusterView::Headless(_) => None,
         })
     }

@@ -14,7 +14,6 @@ use polyfs_master::events::{Event, Topic};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::settings::{self, SettingLine};
 use polyfs_schema::escape::escaped;
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason, SettingHelp};
 use polyfs_schema::typed_reasons::CommandOutcome;
 use serde::Serialize;
@@ -77,21 +76,14 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
 
 /// `polyfs node mark-dead`.
 fn mark_dead(target: &NodeTarget) -> anyhow::Result<()> {
-    let options = &target.common;
-    let (node, needed) = (node_names::one(target)?, Level::MARK_DEAD);
-    let known =
-        cluster::block_on(async { Ok(look(&cluster::reach(&options.cluster).await?).await) })?;
-    // An earlier master could not decode the order.
-    let reason = match known {
-        ClusterView::Cluster(status) if status.level.current >= needed => {
-            let done =
-                format!("{node} is marked dead; its data is rebuilt if other nodes can take it");
-            return order(options, Order::MarkDead { node }, &done);
-        }
-        ClusterView::Cluster(_) => RefusalReason::LevelTooLow { needed },
-        ClusterView::Headless(_) => RefusalReason::StateUnknown,
-    };
-    refuse(options, &reason.into())
+    let node = node_names::one(target)?;
+    let (options, cluster) = (&target.common, &target.common.cluster);
+    let known = cluster::block_on(async { Ok(look(&cluster::reach(cluster).await?).await) })?;
+    if matches!(known, ClusterView::Headless(_)) {
+        return refuse(options, &RefusalReason::StateUnknown.into());
+    }
+    let done = format!("{node} is marked dead; its data is rebuilt if other nodes can take it");
+    order(options, Order::MarkDead { node }, &done)
 }
 
 /// `polyfs settings`. What is wrong with a name or a value is said before anybody is asked.
@@ -147,18 +139,9 @@ pub(crate) fn events(options: &CommonOptions) -> anyhow::Result<()> {
 }
 
 fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
-    ask_at_level(options, &|_| request.clone())
-}
-
-/// Sends the request that suits the cluster's feature level.
-fn ask_at_level(
-    options: &CommonOptions,
-    request: &dyn Fn(Option<Level>) -> Request,
-) -> anyhow::Result<Answer> {
     cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        let request = request(access.links().gate().level());
-        let answer = polyfs_access::status::operate(&access, &request).await;
+        let answer = polyfs_access::status::operate(&access, request).await;
         answer.context(
             "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
         )
@@ -177,8 +160,7 @@ fn submit(options: &CommonOptions, order: Order) -> anyhow::Result<(Value, Strin
         Order::Drain { force: true, .. } | Order::Remove { force: true, .. }
     );
     let label = if is_forced { "forced" } else { "warning" };
-    let request = |level| CommandOutcome::request(order.clone(), level);
-    let answer = ask_at_level(options, &request)?;
+    let answer = ask(options, &Request::TypedOrder(order))?;
     match CommandOutcome::from_answer(&answer).context(OTHER_ANSWER)? {
         CommandOutcome::Done(warnings) => {
             let losses: Vec<_> = warnings.iter().map(RefusalReason::released_text).collect();

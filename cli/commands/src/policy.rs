@@ -7,7 +7,6 @@ use polyfs_access::status::ClusterView;
 use polyfs_cli_support::output;
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
-use polyfs_schema::level::Level;
 use polyfs_schema::placement::{PlacementStatus, Tags};
 use polyfs_schema::pool::{Policy, PolicyError, Replicas};
 use polyfs_schema::volume::VolumeError;
@@ -41,8 +40,7 @@ pub(crate) async fn warn(access: &ClusterAccess, policy: Option<&Policy>) {
 pub(crate) fn is_never_met(error: &VolumeError) -> bool {
     matches!(
         error,
-        VolumeError::PolicyUnsupported
-            | VolumeError::TooManyPools
+        VolumeError::TooManyPools
             | VolumeError::Policy(
                 PolicyError::TooFewNodes { .. }
                     | PolicyError::TooFewTagged { .. }
@@ -135,11 +133,10 @@ pub(crate) struct Placement(Option<PlacementStatus>, Option<Vec<NodeId>>);
 impl Placement {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            ClusterView::Cluster(status) => {
-                let level = status.level.current;
+            ClusterView::Cluster(_) => {
                 let (placed, copy_only) = tokio::join!(
-                    placement::status(access, level),
-                    placement::copy_only_nodes(access, level)
+                    placement::status(access),
+                    placement::copy_only_nodes(access)
                 );
                 Self(placed, copy_only)
             }
@@ -150,7 +147,7 @@ impl Placement {
     /// The row of one volume, if it reads from a pool.
     pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
         id.follows_a_pool().then_some(())?;
-        Self(placement::status(access, Level::POOLS).await, None).row(id)
+        Self(placement::status(access).await, None).row(id)
     }
 
     pub(crate) fn is_copy_only(&self, node: NodeId) -> Option<bool> {

@@ -16,7 +16,6 @@ use polyfs_cli_support::{output, progress};
 use polyfs_command_line::CommonOptions;
 use polyfs_connect::checks;
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::level::Level;
 use serde_json::{Value, json};
 
 use self::shards::ShardFindings;
@@ -55,8 +54,6 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         scrubs.extend(down.into_iter().map(|node| (node, None)));
         if sealed.is_some() {
             shards.collect(&access).await;
-        }
-        if sealed.is_some() && cluster.level.current >= Level::SHARD_DAMAGE {
             let finished = scrubs.iter().filter(|(_, status)| status.is_some());
             let finished = Vec::from_iter(finished.map(|(node, _)| *node));
             shards.count(&access, &finished).await;
@@ -70,7 +67,7 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         bar.set_length((1 + cluster.regions.meta + cluster.regions.data) as u64);
         let show = |done| bar.set_position(done as u64);
         let mut comparison = checks::compare_replicas(&access, &cluster, &show).await;
-        let outages = placement::outages(&access, cluster.level.current).await;
+        let outages = placement::outages(&access).await;
         let unavailable = Vec::from_iter(outages.into_values().map(|it| it.volume));
         let reason = |name| format!("the data of volume {name} is unavailable");
         comparison.unchecked.extend(unavailable.iter().map(reason));
@@ -103,9 +100,8 @@ fn is_clean(scrubs: &Scrubs) -> bool {
         .all(|node| node.as_ref().is_some_and(|node| node.damaged.is_empty()))
 }
 
-/// A cluster whose feature level allows no comparison passes on its checksums alone.
 fn passes(scrubs: &Scrubs, comparison: &Comparison) -> bool {
-    is_clean(scrubs) && (comparison.is_clean() || comparison.is_unsupported)
+    is_clean(scrubs) && comparison.is_clean()
 }
 
 fn show(bar: &ProgressBar, scrubs: &Scrubs) {

@@ -77,10 +77,7 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
     if let Some(name) = volume {
         all = history::list(access, &volume::find_retained(access, name).await?).await?;
     } else {
-        let retained = match claims::retained(access).await {
-            Err(VolumeError::ClaimsUnsupported) => BTreeSet::new(),
-            retained => retained?,
-        };
+        let retained = claims::retained(access).await?;
         for volume in volume::list(access).await? {
             if volume.record.phase == Phase::Ready {
                 all.extend(history::own(access, &volume).await?);
@@ -91,10 +88,8 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
         }
     }
     let (status, mut spaces) = (space::status(access).await?, BTreeMap::new());
-    if status.is_some() {
-        for id in BTreeSet::from_iter(all.iter().map(|it| it.snapshot.id.volume)) {
-            spaces.insert(id, space::of_snapshots(access, id).await?);
-        }
+    for id in BTreeSet::from_iter(all.iter().map(|it| it.snapshot.id.volume)) {
+        spaces.insert(id, space::of_snapshots(access, id).await?);
     }
     let claims = claims::list(access).await?;
     let claim = |it: &Found| claims.get(&it.snapshot.id.volume).map(|it| it.name.clone());
@@ -124,7 +119,7 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
     let text = if all.is_empty() {
         "no snapshots".to_owned()
     } else {
-        table.to_string() + incomplete_note(status.as_ref())
+        table.to_string() + incomplete_note(Some(&status))
     };
     Ok((rows.into(), text))
 }

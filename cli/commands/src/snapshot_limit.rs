@@ -19,9 +19,7 @@ pub(crate) async fn check(
     let Some(Limit(wanted)) = limit else {
         return Ok(());
     };
-    let Some(status) = space::status(access).await? else {
-        return wanted.map_or(Ok(()), |_| Err(VolumeError::SnapshotLimitUnsupported));
-    };
+    let status = space::status(access).await?;
     let existing = match volume::find(access, name).await {
         Ok(found) if found.record.phase == Phase::Ready => status.volumes.get(&found.id),
         Ok(_) | Err(VolumeError::NotFound(_)) => None,

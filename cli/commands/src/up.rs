@@ -26,8 +26,6 @@ use crate::http::Http;
 use crate::listen::{is_loopback, warn_if_open};
 use crate::{cluster, default_secret, mount, path_checks};
 
-/// How long a resumed cluster may take to raise its feature level.
-const LEVEL_WAIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const DEVELOPMENT_BUILD: &str = "this is a slower development build; for production, use `cargo run --release` or `cargo install --locked --path cli`";
@@ -100,7 +98,6 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
 /// Sets the mode of the volume that is about to be mounted. Like the mount, it waits for a quorum without a limit.
 async fn set_metadata(access: &ClusterAccess, mode: MetadataMode) -> Result<(), VolumeError> {
     let choice = [(Setting::DeferredMetadata, mode == MetadataMode::Deferred)];
-    let mut level_wait = LEVEL_WAIT;
     loop {
         let set = async {
             volume::configure(access, &volume::find(access, VOLUME).await?, &choice).await
@@ -109,11 +106,6 @@ async fn set_metadata(access: &ClusterAccess, mode: MetadataMode) -> Result<(), 
             Err(VolumeError::Unavailable) => tracing::warn!(
                 "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
             ),
-            Err(VolumeError::Unsupported | VolumeError::SettingsUnsupported)
-                if !level_wait.is_zero() =>
-            {
-                level_wait = level_wait.saturating_sub(RETRY_PAUSE);
-            }
             result => return result.map(drop),
         }
         tokio::time::sleep(RETRY_PAUSE).await;

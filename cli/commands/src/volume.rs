@@ -60,7 +60,7 @@ pub(crate) struct Settings {
     declarations: BTreeMap<VolumeId, Declaration>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
-    /// `None` below feature level 9.
+    /// `None` until it is fetched.
     space: Option<SpaceStatus>,
 }
 
@@ -80,13 +80,13 @@ impl Settings {
         };
         Ok(Self {
             flags,
-            level: access.links().gate().level().unwrap_or(Level::FIRST),
+            level: access.links().gate().level().unwrap_or(Level::BASE),
             erasure,
             policies,
             claims,
             declarations,
             writers,
-            space,
+            space: Some(space),
         })
     }
 

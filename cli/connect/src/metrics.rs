@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::level::Level;
 use tokio::time::timeout;
 
 use crate::cluster::ClusterAccess;
@@ -31,8 +30,7 @@ pub fn request(
     Box::pin(async move {
         let conn = timeout(NODE_TIMEOUT, access.links().reach(node))
             .await
-            .ok()?;
-        let conn = conn.filter(|conn| conn.peer_knows(Level::SNAPSHOTS))?;
+            .ok()??;
         Some(
             timeout(NODE_TIMEOUT, conn.call(call, vec![]))
                 .await

@@ -142,7 +142,10 @@ impl Opened {
         })?;
         let lock = lock_data_dir(data)?;
         // Before any change, so that the old release can start again. Before listening, so that no peer waits for this node.
-        if let Some(old) = offline::read_only(data).ok().and_then(|it| OldCluster::of(&it)) {
+        if let Some(old) = offline::read_only(data)
+            .ok()
+            .and_then(|it| OldCluster::of(&it))
+        {
             old.check_stopped(runtime).await?;
         }
         let listener = runtime.net().listen(listen).await.map_err(|error| {

@@ -10,7 +10,6 @@ use polyfs_raft::offline_error::OfflineError;
 use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_recovery::{HeldShards, Inventory, Plan, ResealedLayouts, Survivors};
 use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
-use polyfs_schema::level::Level;
 pub use polyfs_server::offline::rebuild::propose_spilling;
 use polyfs_server::offline::salvage::Salvage;
 pub use polyfs_server::offline::salvage::Sink;
@@ -35,7 +34,7 @@ impl NodeImage {
     pub fn inventory(&self, shards: &mut HeldShards) -> anyhow::Result<Inventory> {
         let inventory = self.0.inventory()?;
         let held = held_shards(&self.0)?;
-        if inventory.level >= Level::ERASURE || !held.is_empty() {
+        if polyfs_server::legacy::reports_shards(inventory.level) || !held.is_empty() {
             shards.insert(inventory.node, held);
         }
         Ok(inventory)

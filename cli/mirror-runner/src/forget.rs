@@ -37,8 +37,6 @@ pub(crate) fn forget(options: &MirrorConfig) -> anyhow::Result<()> {
     let typed = target.as_ref().map(|it| key(options, it).target);
     executor::block_on(async {
         let access = cluster::reach(options.cluster.clone()).await?;
-        access.await_level().await;
-        lock::check_level(&access)?;
         let MirrorReply::Mirrors(all) = request(&access, MirrorRequest::List).await? else {
             bail!(UNREACHABLE);
         };

@@ -14,7 +14,6 @@ use polyfs_master::mirrors::{
 };
 use polyfs_mirror::{Remote, identity};
 use polyfs_net::runtime::Runtime as _;
-use polyfs_schema::level::Level;
 use polyfs_schema::time::Instant;
 
 use crate::config::host_name;
@@ -101,7 +100,6 @@ impl<'c> MirrorLock<'c> {
         target: Arc<dyn Remote>,
     ) -> anyhow::Result<Self> {
         let access = connection.access();
-        check_level(access)?;
         let holder = Arc::new(Mutex::new(Holder {
             key,
             report: MirrorReport {
@@ -244,13 +242,4 @@ async fn renew(access: ClusterAccess, holder: Arc<Mutex<Holder>>, replied: Arc<C
         }
         tokio::time::sleep((sent + RENEWAL_INTERVAL).since(now())).await;
     }
-}
-
-/// An older master cannot decode requests about mirrors.
-pub(crate) fn check_level(access: &ClusterAccess) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        access.links().gate().level() >= Some(Level::SNAPSHOTS),
-        "mirrors need feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
-    );
-    Ok(())
 }

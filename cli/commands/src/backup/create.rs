@@ -17,7 +17,6 @@ use polyfs_connect::client;
 use polyfs_connect::snapshot_queries::SnapshotQueries;
 use polyfs_remotes::Target;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo};
 use polyfs_schema::volume::VolumeInfo;
@@ -291,7 +290,7 @@ impl<'a> Runner<'a> {
         let recorded = backups::report(&self.access, BackupEntry { key, attempt }).await;
         if recorded != Ok(true) {
             output::notice(
-                "warning: `polyfs status` does not show this backup; that needs feature level 8, a reachable master, and fewer than 1,024 tracked volumes and targets",
+                "warning: `polyfs status` does not show this backup; that needs a reachable master, and fewer than 1,024 tracked volumes and targets",
             );
         }
     }
@@ -308,9 +307,8 @@ impl<'a> Runner<'a> {
         }
         let prefix = repository.snapshot_prefix(&volume.record.name);
         access.await_level().await;
-        let is_incremental = access.links().gate().level() >= Some(Level::INCREMENTAL_BACKUPS);
         // A failure here must leave no snapshot, since only the baseline shows which ones the next attempt may remove.
-        let baseline = self.load_baseline(&repository, volume, is_incremental);
+        let baseline = self.load_baseline(&repository, volume);
         let baseline = baseline.await?;
         let (options, extras) = volume_options::read(access, volume).await?;
         let snapshots = Snapshots::new(access, volume, &label(&self.site.target));
@@ -347,10 +345,9 @@ impl<'a> Runner<'a> {
         let is_resumable = repository.sent_bytes() - sent_before >= RESUMABLE_BYTES_MIN;
         let is_obsolete = |it: &SnapshotInfo| {
             it.name.starts_with(&prefix)
-                && match (is_incremental, result.is_ok()) {
-                    (true, true) => it.id < taken.id,
-                    (true, false) => it.id == taken.id && !is_resumable,
-                    (false, _) => it.id <= taken.id,
+                && match result.is_ok() {
+                    true => it.id < taken.id,
+                    false => it.id == taken.id && !is_resumable,
                 }
         };
         snapshots.clean_up(&is_obsolete).await;
@@ -397,10 +394,9 @@ impl<'a> Runner<'a> {
         &mut self,
         repository: &Arc<Repository>,
         volume: &VolumeInfo,
-        is_incremental: bool,
     ) -> anyhow::Result<Baseline> {
         let mut comparable = Vec::new();
-        if is_incremental && !self.read_all {
+        if !self.read_all {
             let all = snapshot::list(&self.access, volume.id).await?;
             comparable.extend(all.iter().map(|it| self.id_of(it)));
         }

@@ -16,7 +16,6 @@ use polyfs_command_line::backup_options::Restore as Options;
 use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::pool::{Policy, Replicas};
@@ -119,15 +118,7 @@ impl Job {
             return Ok(());
         };
         let current = volume::find(access, &restored.record.name).await?;
-        match volume::claims::set(access, &current, Some(claim.clone())).await {
-            Err(error @ VolumeError::ClaimsUnsupported) => {
-                output::notice(&format!(
-                    "warning: the claim {} is not restored: {error}",
-                    claim.name
-                ));
-            }
-            result => drop(result?),
-        }
+        volume::claims::set(access, &current, Some(claim.clone())).await?;
         Ok(())
     }
 
@@ -280,14 +271,9 @@ pub(super) async fn fill_staged(
     name: &str,
     signals: &mut ShutdownSignals,
 ) -> anyhow::Result<VolumeInfo> {
-    // Only exclusivity keeps two equal commands from resuming the same volume.
-    let is_exclusive = access.links().gate().level() >= Some(Level::EXCLUSIVE_VOLUMES);
-    let nonce = match is_exclusive {
-        true => job.restore.stream_id(),
-        false => access.runtime().random(),
-    };
+    let nonce = job.restore.stream_id();
     loop {
-        let staged = stage(access, name, job, nonce, is_exclusive).await?;
+        let staged = stage(access, name, job, nonce).await?;
         let error = match fill(access, job, &staged, signals).await {
             Ok(Filled::Complete) => return Ok(staged),
             Ok(Filled::NotResumable) => {
@@ -320,7 +306,6 @@ async fn stage(
     name: &str,
     job: &Job,
     nonce: u64,
-    is_exclusive: bool,
 ) -> anyhow::Result<VolumeInfo> {
     let exists = || {
         let advice = "choose another name, or mount an empty volume and use --to-dir";
@@ -330,9 +315,10 @@ async fn stage(
     };
     let staged_name = staging::staged_name(name, nonce);
     // A volume that is exclusive from the start would get a policy.
+    // Only exclusivity keeps two equal commands from resuming the same volume.
     let choices = [
-        (Setting::Exclusive, is_exclusive),
-        (Setting::DeferredMetadata, is_exclusive),
+        (Setting::Exclusive, true),
+        (Setting::DeferredMetadata, true),
     ];
     match (
         volume::find(access, name).await,

@@ -30,7 +30,7 @@ use polyfs_supervisor::volumes::{self, Cause};
 
 use crate::cluster::ClusterAccess;
 use crate::hosts::unapplied;
-use crate::volume::services::{Reports, SWARM_NAME, is_supported, reports, service_of};
+use crate::volume::services::{Reports, SWARM_NAME, reports, service_of};
 use plan::Context;
 use state::VolumeState;
 
@@ -103,9 +103,6 @@ pub(super) async fn run(host: &LocalHost) -> Result<()> {
 }
 
 async fn publish(access: &ClusterAccess, reporter: Reporter, report: HostReport) -> Result<()> {
-    if !is_supported(access) {
-        return Ok(());
-    }
     match hosts::request(access, HostRequest::Report(reporter, report)).await {
         Some(HostReply::TooLarge) => bail!("the report is too large for the master to keep"),
         reply => reply.map(drop).context("cannot reach the master"),
@@ -132,18 +129,13 @@ async fn contexts(
     };
     let cluster = Settings::of(&lines.into_iter().map(|it| (it.name, it.value)).collect());
     let since = host.dir().read(Entry::OptionsSince)?;
-    let since_ms = since
-        .and_then(|it| it.parse().ok())
-        .filter(|_| is_supported(access));
+    let since_ms = since.and_then(|it| it.parse().ok());
     let ready = volumes
         .into_iter()
         .filter(|it| it.record.phase == Phase::Ready);
     let contexts = ready.map(|volume| {
         let (id, record) = (&volume.id, &volume.record);
-        let (space, root) = (
-            space.as_ref().and_then(|it| it.volumes.get(id)),
-            &record.root,
-        );
+        let (space, root) = (space.volumes.get(id), &record.root);
         let created = record.created.and_then(|it| u64::try_from(it.seconds).ok());
         let context = Context {
             state: VolumeState {
@@ -193,7 +185,7 @@ async fn apply(
         }
     }
     let plan = context.plan(new);
-    if let Some(record) = plan.record.filter(|_| is_supported(access)) {
+    if let Some(record) = plan.record {
         declarations::set(access, volume, record.clone()).await?;
         context.last = Some(record);
     }

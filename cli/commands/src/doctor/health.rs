@@ -2,7 +2,6 @@
 
 use polyfs_access::status::ClusterView;
 use polyfs_master::status::NodeState;
-use polyfs_schema::level::Level;
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::status::Verdict;
 
@@ -248,13 +247,8 @@ fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {
     let fix = match reason {
         SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes && is_healthy => (
             "Keep at least three replicas of everything.",
-            match &facts.known {
-                // A number would also limit the voters of a large cluster's metadata.
-                ClusterView::Cluster(status) if status.level.current >= Level::LARGE_CLUSTERS => {
-                    "polyfs settings set replicas default && polyfs settings set master_replicas 5"
-                }
-                _ => "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
-            },
+            // A number would also limit the voters of a large cluster's metadata.
+            "polyfs settings set replicas default && polyfs settings set master_replicas 5",
         ),
         UnderReplicated { .. } | BlocksDegraded { .. } if is_node_down => {
             return Remedy::StartNodes;

@@ -57,7 +57,7 @@ impl Links {
         }
         if unmeasured > 0 {
             found.push(Check::RoundTrip.skipped(&format!(
-                "{unmeasured} links were not measured; one end must support feature level 6"
+                "{unmeasured} links were not measured, because neither end responded"
             )));
         } else if found.is_empty() {
             found.push(Check::RoundTrip.skipped("needs two running nodes"));

@@ -69,7 +69,7 @@ fn disks_and_clocks(facts: &Facts) -> Vec<Finding> {
         Check::ClockSkew.conclude(&mut found, "the nodes' clocks agree");
     }
     if !unknown.is_empty() {
-        let text = format!("{}: unreachable, or below feature level 6", list(&unknown));
+        let text = format!("{}: unreachable", list(&unknown));
         found.extend(
             [Check::Filesystem, Check::SyncLatency, Check::ClockSkew].map(|it| it.skipped(&text)),
         );

@@ -6,7 +6,6 @@ use std::time::Duration;
 use polyfs_access::placement::{self, Outage};
 use polyfs_cli_support::output;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterAccess;
@@ -61,8 +60,7 @@ pub(crate) struct Outages(BTreeMap<VolumeId, Instant>);
 
 impl Outages {
     pub(crate) async fn refresh(&mut self, access: &ClusterAccess) {
-        let level = access.links().gate().level().unwrap_or(Level::FIRST);
-        let current = placement::outages(access, level).await.into_keys();
+        let current = placement::outages(access).await.into_keys();
         let since = |id| (id, self.0.get(&id).copied().unwrap_or_else(Instant::now));
         self.0 = current.map(since).collect();
     }

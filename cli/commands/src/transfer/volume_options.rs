@@ -6,26 +6,18 @@ use polyfs_backup::{Extras, VolumeOptions};
 use polyfs_cli_support::output;
 use polyfs_schema::level::Level;
 use polyfs_schema::pool::Policy;
-use polyfs_schema::volume::{MountTimeout, Setting, SettingChoices, VolumeError, VolumeInfo};
+use polyfs_schema::volume::{Setting, SettingChoices, VolumeError, VolumeInfo};
 
 use crate::cluster::ClusterAccess;
 
-/// Each setting, with its flag and the feature level that it needs.
-const SETTINGS: [(Setting, &str, Level); 6] = [
-    (Setting::Notify, "--notify", Level::NOTIFICATIONS),
-    (Setting::NoNotify, "--notify=false", Level::BATCHES),
-    (
-        Setting::DeferredMetadata,
-        "--metadata deferred",
-        Level::BATCHES,
-    ),
-    (Setting::Exclusive, "--exclusive", Level::EXCLUSIVE_VOLUMES),
-    (Setting::SnapshotDir, "--snapshot-dir", Level::SNAPSHOT_DIR),
-    (
-        Setting::RootSnapshotDir,
-        "--snapshot-dir root",
-        Level::ROOT_SNAPSHOT_DIR,
-    ),
+/// The settings that a new volume gets from its original.
+const SETTINGS: [Setting; 6] = [
+    Setting::Notify,
+    Setting::NoNotify,
+    Setting::DeferredMetadata,
+    Setting::Exclusive,
+    Setting::SnapshotDir,
+    Setting::RootSnapshotDir,
 ];
 
 pub(crate) async fn read(
@@ -44,7 +36,7 @@ pub(crate) async fn read(
     options.erasure_after = erasure::policies(access).await?.remove(id);
     let mut extras = Extras::default();
     let space = space::status(access).await?;
-    extras.snapshot_limit = space.and_then(|it| it.volumes.get(id)?.snapshot_limit);
+    extras.snapshot_limit = space.volumes.get(id).and_then(|it| it.snapshot_limit);
     (extras.uid, extras.gid, extras.mode) = (root.uid, root.gid, root.mode);
     extras.policy = volume::policy::get(access, *id).await?;
     let is_encrypted = extras.policy.as_ref().is_some_and(Policy::is_encrypted);
@@ -67,20 +59,12 @@ pub(crate) async fn apply(
     options: &VolumeOptions,
     extras: &Extras,
 ) -> anyhow::Result<()> {
-    let warn = |flag: &str, why: String| {
-        output::notice(&format!("warning: volume {original} had {flag}, but {why}"));
-    };
-    let is_supported = |flag: &str, level: Level| {
-        let is_reached = access.links().gate().level() >= Some(level);
-        if !is_reached {
-            warn(flag, format!("that needs feature level {level}"));
-        }
-        is_reached
-    };
     let name = &restored.record.name;
     match erasure::set(access, name, options.erasure_after).await {
-        Err(error @ (ErasureError::TooFewNodes(_) | ErasureError::Unsupported)) => {
-            warn("--erasure-after", error.to_string());
+        Err(error @ ErasureError::TooFewNodes(_)) => {
+            output::notice(&format!(
+                "warning: volume {original} had --erasure-after, but {error}"
+            ));
         }
         result => drop(result?),
     }
@@ -94,19 +78,13 @@ pub(crate) async fn apply(
         true => options.settings.with_snapshot_dir_closed(),
         false => options.settings,
     };
-    let choices = SETTINGS.map(|(setting, flag, level)| {
-        (setting, settings.has(setting) && is_supported(flag, level))
-    });
-    let timeout = Some(options.settings.timeout()).filter(|it| {
-        *it == MountTimeout::DEFAULT
-            || is_supported(&format!("--timeout {it}"), Level::VOLUME_TIMEOUTS)
-    });
-    let choices = SettingChoices::new(&choices, timeout);
+    let choices = SETTINGS.map(|setting| (setting, settings.has(setting)));
+    let choices = SettingChoices::new(&choices, Some(options.settings.timeout()));
     current = volume::change_settings(access, &current, &choices).await?;
     if options.quota.is_limited() {
         current = volume::set_quota(access, &current, options.quota).await?;
     }
-    if extras.snapshot_limit.is_some() && is_supported("--snapshot-limit", Level::SNAPSHOT_LIMITS) {
+    if extras.snapshot_limit.is_some() {
         current = space::set_snapshot_limit(access, &current, extras.snapshot_limit).await?;
     }
     if !options.schedule.0.is_empty() {

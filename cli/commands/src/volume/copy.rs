@@ -15,7 +15,6 @@ use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::transfer_options::CopyVolume;
 use polyfs_master::volume::original_name;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::mirror::{MirrorReply, MirrorRequest};
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::snapshot::SnapshotError;
@@ -66,9 +65,6 @@ pub(crate) fn run(options: &CopyVolume) -> anyhow::Result<()> {
 async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&options.common.cluster).await?;
     access.await_level().await;
-    if access.links().gate().level() < Some(Level::VOLUME_COPIES) {
-        return Err(VolumeError::PolicyUnsupported.into());
-    }
     let source = &volume::find(access, &options.source.0).await?;
     let named = match &options.source.1 {
         Some(snapshot) => Some(history::find(access, source, snapshot).await?.snapshot),
@@ -248,7 +244,6 @@ impl Job<'_> {
 
     async fn copy_in_place(&mut self) -> anyhow::Result<VolumeInfo> {
         let (plan, new) = (self.plan, self.staged.id);
-        warn_of_mirrors(plan.access, &plan.source.record.name).await;
         loop {
             if self.passes.is_none() {
                 self.passes = Passes::open(plan, &self.staged).await?;
@@ -414,15 +409,4 @@ fn outdated(original: &VolumeInfo) -> anyhow::Error {
             "volume {name} was mounted for writing or changed during the copy, so it was not replaced; stop its users, and run the command again"
         ),
     )
-}
-
-async fn warn_of_mirrors(access: &ClusterAccess, name: &str) {
-    if access.links().gate().level() < Some(Level::COPY_HISTORY)
-        && let Some(MirrorReply::Mirrors(all)) = mirrors::request(access, MirrorRequest::List).await
-        && all.iter().any(|it| it.key.volume == name)
-    {
-        output::notice(&format!(
-            "warning: below feature level 10, the mirrors and briefcases of volume {name} start again with a merge, which undoes deletions; synchronise them just before and after the copy"
-        ));
-    }
 }

@@ -14,7 +14,6 @@ use polyfs_docker::plugin::HOST_DIR;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Installation, Reporter,
 };
-use polyfs_schema::level::Level;
 use polyfs_schema::volume::VolumeError;
 use polyfs_supervisor::host_disks::HOST_ROOT;
 use polyfs_supervisor::local_host::LocalHost;
@@ -32,17 +31,10 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) type Reports = Vec<(Reporter, HostReport)>;
 
-pub(crate) fn is_supported(access: &ClusterAccess) -> bool {
-    access.links().gate().level() >= Some(Level::DECLARED_OPTIONS)
-}
-
-/// Below feature level 10, they name no services.
 pub(crate) async fn reports(access: &ClusterAccess) -> Result<Reports, VolumeError> {
-    access.await_level().await;
     match hosts::request(access, HostRequest::List).await {
         Some(HostReply::Hosts(reports)) => Ok(reports),
-        _ if is_supported(access) => Err(VolumeError::Unavailable),
-        _ => Ok(Vec::new()),
+        _ => Err(VolumeError::Unavailable),
     }
 }
 
@@ -80,7 +72,7 @@ pub(crate) async fn check(access: &ClusterAccess, name: &str) -> Result<()> {
         sleep(REPORT_DELAY).await;
     }
     let reports = reports(access).await?;
-    let needs_report = matches!(installation, Installation::Swarm { .. }) && is_supported(access);
+    let needs_report = matches!(installation, Installation::Swarm { .. });
     let Some(reason) = objection(own, reports, needs_report, name) else {
         return Ok(());
     };
