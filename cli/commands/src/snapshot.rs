@@ -12,7 +12,7 @@ use polyfs_command_line::CommonOptions;
 use polyfs_command_line::snapshot_options::{SnapshotCommand, SnapshotTarget};
 use polyfs_master::volume::replaced_name;
 use polyfs_schema::snapshot::{Holder, SnapshotError};
-use polyfs_schema::volume::{Phase, VolumeError};
+use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 
 use crate::cluster;

@@ -25,7 +25,6 @@ use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
 use super::open_tail;
-use super::record;
 use super::reservation;
 use super::runs::{self, Piece};
 use super::tail_clears;

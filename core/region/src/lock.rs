@@ -26,7 +26,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{LockOwner, LockRange};
 
 use super::courtesy::Log;
-use super::{inode, record};
+use super::inode;
 use crate::legacy::Rule;
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 

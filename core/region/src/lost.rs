@@ -16,12 +16,12 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::records::key::{self, Kind};
-use polyfs_schema::request::{ChunkName, DataOp};
+use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::change_number;
 
 pub(crate) use self::missed::MissedRanges;
-use super::{era, record, sealed};
+use super::{era, sealed};
 use crate::legacy::Rule;
 
 /// The change numbers of placeholders. Each recovery takes the next one.

@@ -10,7 +10,7 @@ use polyfs_schema::request::{Answer, CONTENT_RESERVED, MetaReply, Refusal};
 use polyfs_schema::volume::reserved_run;
 
 use super::inode::{self, Inode};
-use super::{garbage, record, runs};
+use super::{garbage, runs};
 use crate::legacy::Rule;
 
 /// Reserves chunk 0 of a regular file that this entry created.

@@ -3,7 +3,6 @@
 use polyfs_schema::attr::{Attr, SetAttr, SetTime};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::Space;
 use polyfs_schema::security::Rights;
 use polyfs_schema::vfs::Call;
 use polyfs_schema::volume::{Setting, VolumeSettings};

@@ -8,7 +8,7 @@ use polyfs_schema::finding::Finding;
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::messages::{Action, AdminRefusal, Cause, HealthReason, SettingHelp};
+use polyfs_schema::messages::{Action, Cause, HealthReason, RefusalReason, SettingHelp};
 use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
 
 pub(crate) fn run(input: &[u8]) {
@@ -55,7 +55,7 @@ fn check_texts(input: &[u8]) {
                 assert_eq!(message.to_string().is_empty(), text.is_empty());
             )+};
         }
-        round_trip!(HealthReason, Action, Cause, AdminRefusal, SettingHelp);
+        round_trip!(HealthReason, Action, Cause, RefusalReason, SettingHelp);
         let finding = Finding::SnapshotDamaged {
             volume: VolumeId::DEFAULT,
             name: String::new(),

@@ -29,7 +29,6 @@ use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::{Call, Members, Message, Refused, Reply};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::lease::LeaseFrame;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::request::Request;

@@ -451,7 +451,7 @@ impl<R: Runtime> Driver<R> {
             }
             let request = mount.statfs.outgoing(request);
             let request = mount_settings::outgoing(request);
-            let Some(reply) = mount.access.ask_master(request.clone()).await else {
+            let Some(reply) = mount.access.ask_master(request).await else {
                 return mount.feed(Input::MasterSilent { message });
             };
             let next = mount_settings::follow_up(&reply);

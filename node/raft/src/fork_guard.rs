@@ -195,7 +195,7 @@ impl<R: Runtime> ForkGuard<R> {
                 .lock()
                 .record_conflict(sender_of(leader), conflict);
             self.report(&replica, sender_of(leader), detected);
-            self.resolve(leader, None, conflict);
+            self.resolve(leader, conflict);
         }
     }
 

@@ -239,7 +239,7 @@ impl<R: Runtime> Gateway<R> {
             }
             (Call::Members, _) => answer(
                 Reply::Members(self.master_client.members()),
-                self.context.links().gate().announcement(&from),
+                self.context.links().gate().announcement(),
             ),
             _ => answer(Reply::Refused(Refused::NotYours), Bytes::new()),
         }

@@ -26,7 +26,7 @@ use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::store::Store;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
-use polyfs_schema::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::level::{Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::waypoint::Claim;

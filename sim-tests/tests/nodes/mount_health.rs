@@ -13,7 +13,7 @@ use polyfs_schema::status::Verdict;
 
 use crate::nodes::pool_life::{access, pause, unmount};
 use crate::nodes::support::cluster::{Cluster, name};
-use crate::nodes::support::{each, once, time};
+use crate::nodes::support::{each, once};
 
 async fn three(levels: Levels) -> Cluster {
     let mut cluster = Cluster::bootstrap_with_levels(71, levels).await;

@@ -15,7 +15,6 @@ use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::backup_options::Restore as Options;
 use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_connect::client;
-use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::pool::{Policy, Replicas};

@@ -6,7 +6,6 @@ mod staged;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use polyfs_access::mirrors;
 use polyfs_access::volume::allowance::Allowance;
 use polyfs_access::volume::clones::CloneError;
 use polyfs_access::volume::{self, history, policy, staging, succession};
@@ -15,7 +14,6 @@ use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::transfer_options::CopyVolume;
 use polyfs_master::volume::original_name;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::mirror::{MirrorReply, MirrorRequest};
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};

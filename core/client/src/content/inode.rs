@@ -1,9 +1,7 @@
 //! A file's size, times and layout: what the lease granted, plus this mount's changes.
 
 use bytes::Bytes;
-use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
-use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
 use polyfs_schema::request::{ChunkName, ContentOp, Grant, Run};
 use polyfs_schema::time::Timestamp;

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseSerial;
 

@@ -7,9 +7,7 @@ use core::time::Duration;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE};
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{
-    Answer, DataReply, LeaseKind, LeaseSerial, MetaOp, RecallKind, Refusal,
-};
+use polyfs_schema::request::{Answer, LeaseKind, LeaseSerial, MetaOp, RecallKind, Refusal};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, Reply};
 

@@ -8,7 +8,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{ClusterId, Fence};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
+use polyfs_schema::request::{ChunkRead, DataQuery, LeaseKind, Space};
 use polyfs_schema::vfs::{Reply, SeekWhat};
 
 use super::cache::ContentCache;

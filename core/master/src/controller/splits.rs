@@ -255,7 +255,7 @@ impl Plan<'_, '_> {
 mod tests {
     use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
     use polyfs_schema::large_map;
-    use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX};
+    use polyfs_schema::limits::FRAME_PAYLOAD_BYTES_MAX;
     use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
     use polyfs_schema::place::Places;
 
@@ -282,10 +282,6 @@ mod tests {
         let thousand = large_map::encode(&vec![line; 1000]).len();
         assert!(
             thousand * (REGIONS_MAX / 1000) < FRAME_PAYLOAD_BYTES_MAX,
-            "{thousand}"
-        );
-        assert!(
-            thousand * (HEADER_REGIONS_MAX / 1000) < FRAME_HEADER_BYTES_MAX,
             "{thousand}"
         );
     }

@@ -2,7 +2,6 @@
 //! whether their snapshots prevent a purge.
 
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::level::Level;
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
 
 use super::MasterState;

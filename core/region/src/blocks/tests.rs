@@ -12,6 +12,7 @@ use crate::{content, inode};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, Fence, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::{Places, Salt};
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Space};
 use polyfs_schema::time::Timestamp;

@@ -1,7 +1,6 @@
 //! Checks an arriving request, and routes it by its kind. Apply repeats the checks on which safety depends (P5).
 
 use polyfs_schema::command::Descriptor;
-use polyfs_schema::error::FsError;
 use polyfs_schema::feed::Writer;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
@@ -19,7 +18,7 @@ use super::leases::returns;
 use super::parts::Parts;
 use super::pending::{Incoming, Query};
 use super::{copy, intents, operations, participant, queries, snapshot_reads};
-use crate::{lost, split};
+use crate::split;
 
 /// Starts a request, makes it wait, or refuses it.
 pub(super) fn admit(

@@ -5,8 +5,9 @@ use alloc::vec;
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::request::{Answer, ChunkRead, DataQuery, DataReply, Refusal, Space};
+use polyfs_schema::request::{Answer, ChunkRead, DataOp, DataQuery, DataReply, Refusal, Space};
 use polyfs_schema::snapshot::{SnapshotList, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
@@ -26,7 +27,7 @@ const DONE: Answer = Answer::Data(Ok(DataReply::Done));
 
 fn region(level: Level) -> MemKv {
     let mut state = empty_region(Space::Data);
-    record::raise_level(&mut state, level).unwrap();
+    crate::raise_level(&mut state, level).unwrap();
     state
 }
 
@@ -144,7 +145,7 @@ fn the_guard_refuses_writes_until_level_8() {
     apply(&mut state, &DataOp::RaiseFence { chunk, fence }, "");
     assert_eq!(write(&mut state, 1, "x"), Answer::Refused(Refusal::Fenced));
     assert_eq!(read(&state, None, 0..1), None);
-    record::raise_level(&mut state, Level(8)).unwrap();
+    crate::raise_level(&mut state, Level(8)).unwrap();
     assert_eq!(write(&mut state, 1, "x"), DONE);
     assert_eq!(read(&state, None, 1..2), Some("x".into()));
     assert_eq!(read(&state, None, 0..2), None);

@@ -18,7 +18,6 @@ use super::records;
 use crate::data::{self, Chunk};
 use crate::legacy::Rule;
 use crate::old_pages::{self, OldChunk};
-use crate::record;
 
 pub(crate) fn apply(
     state: &mut dyn Kv,

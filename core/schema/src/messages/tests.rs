@@ -9,8 +9,7 @@ use std::{format, vec};
 use polyfs_seeds::check_property;
 use polyfs_seeds::strategies::text_of;
 use proptest::collection::vec;
-use proptest::prelude::{BoxedStrategy, Strategy as _, any};
-use proptest::sample::Index;
+use proptest::prelude::{BoxedStrategy, Strategy as _};
 
 use super::*;
 use crate::finding::Finding;

@@ -65,8 +65,7 @@ impl VolumeSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::VolumeId;
-    use crate::volume::{Setting, VolumeChange, VolumeEntry, VolumeRequest};
+    use crate::volume::Setting;
 
     #[test]
     fn a_timeout_is_stored_beside_the_switches() {

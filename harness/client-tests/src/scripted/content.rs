@@ -8,7 +8,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{CALL_DEADLINE, SESSION_TERM, TIMES_BEHIND};
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{DataQuery, RecallKind, RequestBody};
+use polyfs_schema::request::RecallKind;
 use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Reply, SeekWhat, XattrMode};
 
 use super::script::{
@@ -17,7 +17,7 @@ use super::script::{
 };
 use super::times::times;
 use crate::calls::{self, attr};
-use crate::cluster::{Cluster, Config, ROOT};
+use crate::cluster::{Cluster, ROOT};
 use crate::rng::Rng;
 
 #[test]

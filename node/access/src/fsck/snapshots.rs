@@ -7,7 +7,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::Space;
-use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra};
+use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
 use polyfs_schema::volume::Origin;
 
 use super::chunks::{self, Borrowed};

@@ -6,7 +6,7 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
-use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
+use polyfs_schema::volume::{Phase, VolumeInfo};
 
 use crate::Access;
 

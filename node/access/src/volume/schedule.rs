@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Schedule;
-use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest,
 };

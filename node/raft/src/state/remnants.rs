@@ -21,7 +21,7 @@ use super::children::INHERITED;
 use super::{GroupState, ReplicaRecord, SharedState, Waiting};
 use crate::holding::Holding;
 use crate::kv::ViewKv;
-use crate::node_records::{HORIZONS_RECORD, LEVEL_RECORD};
+use crate::node_records::HORIZONS_RECORD;
 use crate::staging::remnants::{self, is_base_of, timeline_key};
 
 impl<R: Runtime> SharedState<R> {

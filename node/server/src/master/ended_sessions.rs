@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use polyfs_master::operator::Request;
 use polyfs_master::session_ends;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::REQUEST_DEADLINE;
-use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::session_ends::SessionSet;
 
 use crate::master::leader::MasterLeader;

@@ -326,14 +326,6 @@ impl<R: Runtime> MasterLeader<R> {
         self.with_term(|term_state, now| term_state.controller.handle_input(now, &state, input))
     }
 
-    /// The node that leads a group, according to heartbeats.
-    pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.with_term(|term_state, now| {
-            let leader = term_state.controller.leader(now.mono, group);
-            leader.map(|(node, _, _)| node)
-        })?
-    }
-
     pub(super) fn cluster_stats(&self) -> Option<FsStats> {
         let state = self.state()?;
         self.with_term(|term_state, now| term_state.stats(now, &state))?

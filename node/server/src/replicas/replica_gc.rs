@@ -12,6 +12,7 @@ use polyfs_master::status::may_be_last_holder;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::context::Context;

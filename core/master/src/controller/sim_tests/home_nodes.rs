@@ -5,7 +5,7 @@ use super::super::uplinks::RATE_KEPT;
 use super::super::*;
 use super::elastic::REGION_SIZE;
 use super::join;
-use super::leaders::{drain, nodes_of, steady};
+use super::leaders::{drain, steady};
 use super::world::{STEP, World};
 use crate::status::ClusterStatus;
 

@@ -1,10 +1,11 @@
 //! Tests of the admission and fencing of writers.
 
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Salt;
 use polyfs_schema::security::{NewToken, TokenEntry};
 use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry, VolumeEra};
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::volume::{CloneEntry, NewClone, Quota, VolumeRequest, VolumeSettings};
+use polyfs_schema::volume::{CloneEntry, NewClone, Quota, VolumeSettings};
 
 use super::super::courtesy;
 use super::super::tests::bootstrapped;
