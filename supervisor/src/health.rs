@@ -129,8 +129,8 @@ impl Status {
     }
 
     /// Whether any node has responded.
-    pub(crate) const fn has_nodes(&self) -> bool {
-        !self.nodes.is_empty()
+    pub(crate) fn has_nodes(&self) -> bool {
+        self.nodes.iter().any(|it| it.id.is_some())
     }
 
     /// Whether the master has no heartbeat from `host`.

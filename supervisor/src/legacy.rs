@@ -42,3 +42,6 @@ pub(crate) async fn check_upgrade(binary: &Path, dir: &HostDir, release: &str) -
     );
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;
