@@ -37,11 +37,13 @@ impl Group {
     }
 }
 
-/// Each rolling upgrade: the release that it starts from, and its test.
+/// Each upgrade: the release that it starts from, and its test.
 pub fn upgrades() -> Vec<(&'static str, &'static str)> {
     vec![
         (released::LATEST, upgrade::ROLLING.id),
         (released::LATEST, upgrade::VOLUMES.id),
+        (released::LATEST, upgrade::STOPPED.id),
+        (released::LAST_UNSUPPORTED, upgrade::STOPPED.id),
         (released::LAST_OPEN, scripted::CLOSED_UPGRADE.id),
     ]
 }

@@ -86,6 +86,8 @@ pub fn open_fixtures(binary: PathBuf) -> Result<()> {
             &fixture::RELEASED_VOLUMES,
             &fixture::RELEASED_BACKUPS,
             &fixture::RELEASED_POOLS,
+            &fixture::RELEASED_BASE,
+            &format::ENCRYPTED,
         ],
         &options,
     )

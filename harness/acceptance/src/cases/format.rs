@@ -14,7 +14,12 @@ use super::{Context, Measurement, Requires, TestCase};
 const FIXTURE: &str = "xtask/fixtures/433727f.tar.xz";
 const CONTENTS: &str = "xtask/fixtures/contents.sh";
 const MORE_CONTENTS: &str = "xtask/fixtures/more-contents.sh";
+const SMALL_CONTENTS: &str = "xtask/fixtures/small-contents.sh";
 const CLUSTER_FIXTURE: &str = "xtask/fixtures/b6a809c.tar.xz";
+const ENCRYPTED_FIXTURE: &str = "xtask/fixtures/09f5de6-encrypted.tar.xz";
+const LAGGING_FIXTURE: &str = "xtask/fixtures/09f5de6-lagging.tar.xz";
+/// The levels of its clusters.
+const LAGGING_LEVELS: [u16; 5] = [3, 4, 5, 8, 9];
 const CLUSTER_LEVEL: u16 = 2;
 const LIMIT: Duration = Duration::from_secs(120);
 const XATTRS: &str = r#"export LC_ALL=C; cd "$1"; find . -print0 | sort -z | xargs -0 getfattr -h -d
@@ -27,7 +32,30 @@ pub(crate) const OLD: TestCase = TestCase {
     requires: Requires::Mount,
     packages: &["attr", "fuse3", "xz-utils"],
     limit: Duration::from_secs(300),
-    run: old,
+    run: |context| single(context, FIXTURE, ["settled", "logged", "new"]),
+};
+
+/// An encrypted node of release 0.4.0.
+pub(crate) const ENCRYPTED: TestCase = TestCase {
+    id: "released-encrypted",
+    title: "an encrypted data directory that release 09f5de6 left when it was killed opens whole",
+    run: |context| {
+        single(
+            context,
+            ENCRYPTED_FIXTURE,
+            ["small-settled", "small-logged", "new"],
+        )
+    },
+    ..OLD
+};
+
+/// Clusters below level 10, in each of which this build applies the entries that two replicas already have.
+pub(crate) const LAGGING: TestCase = TestCase {
+    id: "released-lagging",
+    title: "a follower applies old entries exactly as its leader's release did",
+    limit: Duration::from_secs(600),
+    run: lagging,
+    ..OLD
 };
 
 /// Three nodes and a waypoint of the first release.
@@ -43,6 +71,7 @@ pub(super) fn write_part(context: &Context, root: &Path, part: &str) -> Result<(
     let mut command = process::command("bash");
     let script = match part {
         "more" => MORE_CONTENTS,
+        "small-settled" | "small-logged" => SMALL_CONTENTS,
         _ => CONTENTS,
     };
     command.arg(context.root.join(script)).arg(root).arg(part);
@@ -61,11 +90,11 @@ pub(super) fn compare(context: &Context, expected: &Path, found: &Path) -> Resul
     Ok(lines)
 }
 
-fn old(context: &Context) -> Result<Measurement> {
+/// Opens the directory of `polyfs up`, and adds the last part.
+fn single(context: &Context, fixture: &str, parts: [&str; 3]) -> Result<Measurement> {
     let (data, expected) = (context.directory("data")?, context.directory("expected")?);
-    let arguments = [&context.root.join(FIXTURE), &data];
+    let arguments = [&context.root.join(fixture), &data];
     context.bash("unpacking", r#"tar -xJf "$1" -C "$2""#, &arguments, LIMIT)?;
-    let parts = ["settled", "logged", "new"];
     for part in parts {
         write_part(context, &expected, part)?;
     }
@@ -78,6 +107,9 @@ fn old(context: &Context) -> Result<Measurement> {
         let mut command = process::command(&context.binary);
         command.arg("up").arg(&point).arg("--data").arg(&data);
         command.args(["--listen", &waypoint]);
+        if data.join("disk-key").exists() {
+            command.arg("--disk-key-file").arg(data.join("disk-key"));
+        }
         let mount = Mount::start("polyfs up", &mut command, &point, &context.scratch)?;
         if start == 1 {
             write_part(context, &point, "new")?;
@@ -92,6 +124,31 @@ fn old(context: &Context) -> Result<Measurement> {
         mount.stop()?;
     }
     let more = "compared in two starts; fsck clean";
+    Ok(Measurement::count(lines, "entries and checksums", more))
+}
+
+fn lagging(context: &Context) -> Result<Measurement> {
+    let archive = context.root.join(LAGGING_FIXTURE);
+    context.bash("unpacking", r#"tar -xJf "$1""#, &[archive], LIMIT)?;
+    let (expected, parts) = (context.directory("expected")?, ["small-logged", "settled"]);
+    for part in parts {
+        write_part(context, &expected, part)?;
+    }
+    let check = |level: u16| {
+        let home = context.scratch.join(format!("level-{level}"));
+        let cluster = Cluster::whole(&context.binary, &home, 3)?;
+        let mount = cluster.mount("mnt")?;
+        let compare_part = |part| compare(context, &expected.join(part), &mount.point.join(part));
+        let lines: usize = parts.into_iter().map(compare_part).sum::<Result<_>>()?;
+        mount.stop()?;
+        cluster.fsck()?;
+        let (_, scrub) = cluster.scrub()?;
+        ensure!(scrub.clean, "the replicas differ or are damaged: {scrub:?}");
+        Ok(lines)
+    };
+    let all = LAGGING_LEVELS.map(|it| check(it).with_context(|| format!("level {it}")));
+    let lines = all.into_iter().sum::<Result<_>>()?;
+    let more = "equal replicas at each level; fsck clean";
     Ok(Measurement::count(lines, "entries and checksums", more))
 }
 

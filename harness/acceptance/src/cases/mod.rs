@@ -220,6 +220,9 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &fixture::RELEASED_VOLUMES,
     &fixture::RELEASED_BACKUPS,
     &fixture::RELEASED_POOLS,
+    &fixture::RELEASED_BASE,
+    &format::ENCRYPTED,
+    &format::LAGGING,
     &packages::DEB,
     &packages::TARBALL,
     &idle::IDLE,
@@ -374,6 +377,7 @@ pub(crate) fn find(id: &str) -> Option<&'static TestCase> {
     let unlisted = [
         &upgrade::ROLLING,
         &upgrade::VOLUMES,
+        &upgrade::STOPPED,
         &scripted::CLOSED_UPGRADE,
         &fixture::GENERATE,
     ];

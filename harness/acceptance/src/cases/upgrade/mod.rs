@@ -2,6 +2,7 @@
 //!
 //! This file uses only the default volume. [`volumes`] adds the other features.
 
+mod stopped;
 mod traffic;
 mod volumes;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
+pub(crate) use self::stopped::STOPPED;
 use self::traffic::{Totals, Traffic, finish};
 pub(crate) use self::volumes::VOLUMES;
 use super::cluster::Cluster;
