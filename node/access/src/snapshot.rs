@@ -6,6 +6,7 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_master::snapshot::CUT_TIMEOUT;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::snapshot::{
     Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra,

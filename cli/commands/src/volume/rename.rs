@@ -6,6 +6,7 @@ use polyfs_cli_support::output;
 use polyfs_command_line::volume_options::Rename;
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_master::volume::staged::staged_for;
+use polyfs_schema::level::Level;
 use polyfs_schema::mirror::{MirrorReply, MirrorRequest};
 use polyfs_schema::snapshot::SnapshotInfo;
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo, VolumeRecord};
@@ -17,6 +18,7 @@ use crate::secure;
 
 pub(super) async fn rename(access: &ClusterAccess, options: &Rename) -> anyhow::Result<VolumeInfo> {
     let new = &options.new_name;
+    access.await_level().await;
     let is_taken = volume::find(access, new).await.is_ok();
     let found = match volume::find(access, &options.target.name).await {
         Err(VolumeError::NotFound(old)) if is_taken => {

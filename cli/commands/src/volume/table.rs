@@ -18,7 +18,7 @@ pub(super) const UNAVAILABLE: &str = "unavailable";
 
 pub(super) async fn to_table(access: &ClusterAccess, listing: &Listing) -> String {
     let outages = match listing.volumes.iter().any(|it| it.id.follows_a_pool()) {
-        true => placement::outages(access, listing.settings.level).await,
+        true => placement::outages(access).await,
         false => BTreeMap::new(),
     };
     render(listing, &outages)

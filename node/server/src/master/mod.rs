@@ -44,7 +44,7 @@ use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
-use polyfs_schema::level::Levels;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
