@@ -297,6 +297,9 @@ impl VolumeRequest {
         if matches!(self, Self::Release(..)) {
             return Level::OCCUPANTS;
         }
+        if matches!(self, Self::SpareSpace(_)) {
+            return Level::SPARE_SPACE;
+        }
         Level::BASE
     }
 }

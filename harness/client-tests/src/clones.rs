@@ -64,6 +64,8 @@ fn sync(cluster: &mut Cluster) {
 /// Takes a volume's first snapshot.
 fn snapshot(cluster: &mut Cluster, volume: VolumeId) -> VolumeEra {
     sync(cluster);
+    // The master would make the mount close its open tails, as it also does after a second.
+    cluster.pass(Duration::from_secs(2));
     let id = VolumeEra {
         volume,
         era: Era(0),

@@ -160,7 +160,8 @@ fn a_walk_that_opens_no_file_prefetches_only_listings_and_recalls_nobody() {
     let took = cluster.now.mono.since(start);
     assert!(took <= ROUND_TRIP * 7, "{took:?}");
     cluster.pass(ROUND_TRIP * 5);
-    let last = RequestBody::MetaQuery(MetaQuery::PrefetchDir { dir: dirs[19].ino });
+    let (dir, after) = (dirs[19].ino, Cookie::DOT_DOT);
+    let last = RequestBody::MetaQuery(MetaQuery::PrefetchEntries { dir, after });
     assert_eq!(
         (
             count(&cluster, |body| *body == last),
