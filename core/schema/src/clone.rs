@@ -1,4 +1,4 @@
-//! The records, log entries and messages of clones and restores. All of them need feature level 6.
+//! The records, log entries and messages of clones and restores.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

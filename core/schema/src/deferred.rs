@@ -1,4 +1,4 @@
-//! Directory leases and the changes that a client defers under them (P12). They need feature level 5.
+//! Directory leases and the changes that a client defers under them (P12).
 
 mod rules;
 

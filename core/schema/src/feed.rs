@@ -1,4 +1,4 @@
-//! The records, log entries and messages of change logs. They need feature level 6, unless noted.
+//! The records, log entries and messages of change logs.
 //!
 //! A region's clock rises with every stamp, also across splits, so a change's time is its position in the log.
 

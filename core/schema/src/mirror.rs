@@ -1,4 +1,4 @@
-//! The master's registry of mirrors: their locks and their lag. All of it needs feature level 6.
+//! The master's registry of mirrors: their locks and their lag.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! A volume's schedule of snapshots. It needs feature level 6.
+//! A volume's schedule of snapshots.
 
 mod rules;
 

@@ -1,4 +1,4 @@
-//! Keys, tokens and TLS reports. Tokens need feature level 4.
+//! Keys, tokens and TLS reports.
 
 pub mod policy;
 

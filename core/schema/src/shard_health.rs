@@ -1,4 +1,4 @@
-//! The master's plan for sealing, and the region leaders' reports on their shards. All of it needs feature level 7.
+//! The master's plan for sealing, and the region leaders' reports on their shards.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

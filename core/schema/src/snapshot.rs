@@ -1,4 +1,4 @@
-//! The records, log entries and messages of volume snapshots. All of them need feature level 6.
+//! The records, log entries and messages of volume snapshots.
 
 mod era;
 mod internal;

@@ -1,4 +1,4 @@
-//! The records, log entries and messages of volumes and quotas. All of them need feature level 4.
+//! The records, log entries and messages of volumes and quotas.
 
 pub mod backup;
 pub mod claim;

@@ -1,4 +1,4 @@
-//! The records and messages of exclusive volumes, which admit one writable mount (P16). They need feature level 8 or later.
+//! The records and messages of exclusive volumes, which admit one writable mount (P16).
 
 use alloc::string::String;
 use core::time::Duration;

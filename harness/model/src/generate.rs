@@ -107,7 +107,7 @@ impl Workload {
         }
     }
 
-    /// If `uses`, adds ACLs, temporary files and whiteouts. They need feature level 4.
+    /// If `uses`, adds ACLs, temporary files and whiteouts.
     #[must_use]
     pub fn using_extensions(self, uses: bool) -> Self {
         Self {
