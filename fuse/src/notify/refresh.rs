@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::INodeNo;
 use polyfs_host::mount_table::MountTable;
@@ -27,8 +27,8 @@ struct FileHandle {
 
 const FILEID_INO64_GEN: i32 = 0x81;
 
-/// The descriptor of a measurement keeps the mount busy, so it ends after this time.
-const MEASURE_TIME: Duration = Duration::from_millis(2);
+/// The descriptor of a measurement keeps the mount busy, so it ends after this many intervals.
+const MEASURE_POLLS: u32 = 20;
 const MEASURE_INTERVAL: Duration = Duration::from_micros(50);
 
 /// No file has this extended attribute. The kernel checks no permission for names in `system.`.
@@ -99,16 +99,17 @@ impl OwnMount {
         Ok(stat(&file, AtFlags::STATX_DONT_SYNC)?.stx_size)
     }
 
-    /// Returns the kernel's size as soon as it is `expected`, or after [`MEASURE_TIME`].
+    /// Returns the kernel's size as soon as it is `expected`, or after [`MEASURE_POLLS`].
     pub(crate) fn measure(&self, number: INodeNo, path: &[u8], expected: u64) -> io::Result<u64> {
-        let (file, started) = (self.open(number, path)?, Instant::now());
-        loop {
-            let size = stat(&file, AtFlags::STATX_DONT_SYNC)?.stx_size;
-            if size == expected || started.elapsed() >= MEASURE_TIME {
-                return Ok(size);
+        let file = self.open(number, path)?;
+        let size = || Ok(stat(&file, AtFlags::STATX_DONT_SYNC)?.stx_size);
+        for _ in 0..MEASURE_POLLS {
+            if size()? == expected {
+                return Ok(expected);
             }
             std::thread::sleep(MEASURE_INTERVAL);
         }
+        size()
     }
 }
 
