@@ -103,7 +103,9 @@ fn lock_calls_in_flight_start_over_behind_the_reclaim() {
     for id in [release, acquire] {
         assert_eq!(end(&mut net, id), Ok(Reply::Done));
     }
-    assert_eq!(locked_bytes(&net, ino), [0, 4]);
+    // The writer may have a delegation, which only another mount's request returns to the region.
+    let is_locked = |byte| net.call_on(1, set(ino, A, byte)) == Err(FsError::WouldBlock);
+    assert_eq!([0, 2, 4].map(is_locked), [true, false, true]);
 }
 
 #[test]
