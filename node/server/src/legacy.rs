@@ -37,7 +37,13 @@ impl OldCluster {
         let sums = check_header(&*dir, config.cache_bytes).ok()?;
         let opened = StateDb::open_checked(dir, config, &[], sums).ok()?;
         let view = opened.db.view().ok()?;
-        if Level::from_stored(&view.get_node(LEVEL_RECORD).ok()??).ok()? >= Level::BASE {
+        // The first release kept no such record.
+        let level = view.get_node(LEVEL_RECORD).ok()?;
+        if level
+            .map_or(Ok(Level::FIRST), |it| Level::from_stored(&it))
+            .ok()?
+            >= Level::BASE
+        {
             return None;
         }
         let mut peers = Peers::from_stored(&view.get_node(PEERS).ok()??).ok()?;
@@ -72,6 +78,10 @@ pub fn reports_shards(level: Level) -> bool {
 /// Proposes the raise to level 10, if this node leads a master group that is below it. The caller repeats it.
 pub(crate) async fn migrate<R: Runtime>(master: &MasterLeader<R>) -> Option<()> {
     master.replica().filter(|it| it.is_leader())?;
+    // The raise cannot be undone, and this node is about to exit.
+    if master.context().links().gate().left_out().is_some() {
+        return None;
+    }
     let raise = polyfs_master::legacy::migration(&*master.state_at_any_level()?)?;
     tracing::info!("migrating the cluster to feature level {}", Level::BASE);
     master.propose_dated(&[raise]).await.map(drop)
