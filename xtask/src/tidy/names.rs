@@ -21,8 +21,10 @@ const FOLDERS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("store", &[]),
     ("node", &[]),
+    ("client/access", &[]),
+    ("client/driver", &[]),
     // Operations and schedules are drawn from a seed.
-    ("harness/model", &["rand"]),
+    ("sim-tests/model", &["rand"]),
 ];
 
 /// Checks one file.
@@ -161,7 +163,7 @@ mod tests {
         assert_eq!(lines("node/src/a.rs", BAD), [2, 2, 3, 4, 4, 5]);
         assert_eq!(
             lines(
-                "harness/model/src/a.rs",
+                "sim-tests/model/src/a.rs",
                 "//! x\nuse rand::Rng;\nuse tokio::x;\n"
             ),
             [3]

@@ -6,7 +6,14 @@ use super::{Finding, Source};
 
 const SCHEMA: &str = "core/schema/src/";
 /// The folders of the crates that store or send cluster data.
-const CRATES: &[&str] = &["core", "node", "store", "runtime-tokio"];
+const CRATES: &[&str] = &[
+    "core",
+    "node",
+    "client/access",
+    "client/driver",
+    "store",
+    "runtime-tokio",
+];
 /// Types that mirror or contain openraft's. `sim-tests/tests/nodes/formats.rs` pins their bytes.
 const EXCEPTIONS: &[&str] = &[
     "core/replication/src/history.rs",
@@ -16,7 +23,7 @@ const EXCEPTIONS: &[&str] = &[
 ];
 
 pub(super) fn check(source: &Source, findings: &mut Vec<Finding>) {
-    if CRATES.contains(&source.top_folder())
+    if (CRATES.contains(&source.top_folder()) || CRATES.contains(&source.package()))
         && !source.is_test()
         && !EXCEPTIONS.contains(&source.path.as_str())
     {

@@ -61,8 +61,8 @@ mod tests {
     fn the_chart_has_this_version_and_these_settings() {
         let version = env!("CARGO_PKG_VERSION");
         let lines = format!("version: {version}\nappVersion: {version}\n");
-        assert!(include_str!("../chart/Chart.yaml").contains(&lines));
-        let schema = include_str!("../chart/values.schema.json");
+        assert!(include_str!("../../../kubernetes/chart/Chart.yaml").contains(&lines));
+        let schema = include_str!("../../../kubernetes/chart/values.schema.json");
         let schema: serde_json::Value = serde_json::from_str(schema).unwrap();
         let settings = schema["properties"]["settings"]["properties"].as_object();
         assert_eq!(
