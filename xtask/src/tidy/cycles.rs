@@ -1,7 +1,8 @@
 //! Limits import cycles among sibling modules.
 //!
 //! The modules of one folder form a graph, in which a module includes its submodules. Test code is left out, and so
-//! are imports of the parent's own items.
+//! are imports of the parent's own items. A folder that only groups modules, which the crate's root re-exports, does not
+//! count as a module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +20,18 @@ type ModulePath = Vec<String>;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn check(sources: &[Source], exceptions: &mut Exceptions, findings: &mut Vec<Finding>) {
+    let groups = BTreeSet::from_iter(sources.iter().flat_map(groups));
     let mut folders: BTreeMap<(&str, ModulePath), Graph> = BTreeMap::new();
     for source in sources.iter().filter(|it| !it.is_test()) {
-        let Some(module) = module_path(source) else {
+        let Some(mut module) = module_path(source) else {
             continue;
         };
+        if module
+            .first()
+            .is_some_and(|it| groups.contains(&(source.package(), it.clone())))
+        {
+            module.remove(0);
+        }
         let mut imports = Imports {
             module: module.clone(),
             targets: BTreeSet::new(),
@@ -67,6 +75,18 @@ pub(super) fn module_path(source: &Source) -> Option<ModulePath> {
         .collect();
     path.pop_if(|last| matches!(last.as_str(), "mod" | "lib" | "main"));
     Some(path)
+}
+
+/// The inline modules of a crate's root that it re-exports whole, each with the crate's folder.
+fn groups(source: &Source) -> impl Iterator<Item = (&str, String)> {
+    source.syntax.items.iter().filter_map(|item| match item {
+        syn::Item::Mod(it) if it.content.is_some() && source.path.ends_with("/src/lib.rs") => {
+            let export = format!("\npub use self::{}::*;", it.ident);
+            let is_exported = source.text.contains(&export);
+            is_exported.then(|| (source.package(), it.ident.to_string()))
+        }
+        _ => None,
+    })
 }
 
 /// The strongly connected components of the graph.
@@ -179,6 +199,21 @@ mod tests {
     fn a_listed_cycle_may_not_grow() {
         assert_eq!(ring("listed/", 8, "use super::NEXT;"), []);
         assert_eq!(ring("listed/", 9, "use super::NEXT;").len(), 1);
+    }
+
+    #[test]
+    fn a_folder_that_the_root_re_exports_hides_no_cycle() {
+        let parse = |file: &str, text: &str| {
+            Source::parse(format!("core/a/src/{file}.rs"), text.into()).unwrap()
+        };
+        let mut sources = vec![parse("lib", "mod group {}\npub use self::group::*;")];
+        for index in 0..7 {
+            let import = format!("use crate::m{};", (index + 1) % 7);
+            sources.push(parse(&format!("group/m{index}"), &import));
+        }
+        let mut findings = Vec::new();
+        check(&sources, &mut Exceptions::parse("").unwrap(), &mut findings);
+        assert_eq!(findings[0].file, "core/a/src");
     }
 
     #[test]

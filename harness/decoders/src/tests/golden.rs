@@ -12,7 +12,7 @@ use std::{env, format, fs};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::*;
 
-use super::sampler::{Sampler, name_of};
+use super::sampler::{Sampler, folders, name_of};
 
 const SCHEMA_DIR: &str = "../../core/schema";
 
@@ -115,7 +115,8 @@ fn wire_formats_match_the_golden_bytes() {
 fn every_serialised_type_has_golden_bytes() {
     let sampled = &lines(stored_types) | &lines(wire_types);
     let (mut count, mut missing) = (0, Vec::new());
-    for file in fs::read_dir(Path::new(SCHEMA_DIR).join("src")).unwrap() {
+    let list = |folder| fs::read_dir(Path::new(SCHEMA_DIR).join("src").join(folder)).unwrap();
+    for file in folders().chain([""]).flat_map(list) {
         let path = file.unwrap().path();
         if path.is_dir() {
             continue;

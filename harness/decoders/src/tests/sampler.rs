@@ -29,6 +29,12 @@ pub(super) struct Sampler {
     fields: Vec<Vec<String>>,
 }
 
+/// The folders that group the schema's modules. They are no part of a type's public path, nor of its golden lines.
+pub(super) fn folders() -> impl Iterator<Item = &'static str> {
+    let root = include_str!("../../../../core/schema/src/lib.rs").lines();
+    root.filter_map(|line| line.strip_prefix("pub use self::")?.strip_suffix("::*;"))
+}
+
 /// The name of a type without module paths, except for its module within the schema if `qualified`.
 pub(super) fn name_of<T>(qualified: bool) -> String {
     shorten(core::any::type_name::<T>(), qualified)
@@ -43,7 +49,10 @@ fn shorten(full: &str, qualified: bool) -> String {
     let words = full.split_inclusive(['<', '(', '[', ' ']);
     words
         .map(|word| match word.split_once("polyfs_schema::") {
-            Some((_, name)) if qualified => name,
+            Some((_, name)) if qualified => match name.split_once("::") {
+                Some((first, rest)) if folders().any(|it| it == first) => rest,
+                _ => name,
+            },
             _ => word.rsplit("::").next().unwrap(),
         })
         .collect()
