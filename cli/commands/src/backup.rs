@@ -35,9 +35,10 @@ use polyfs_schema::time::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::outcome::{failure, report};
+use crate::cluster;
+use crate::terminal::outcome::{failure, report};
+use crate::terminal::passphrase;
 use crate::transfer::parse_path;
-use crate::{cluster, passphrase};
 
 /// The time between two lines of progress, when there is no terminal for a bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);

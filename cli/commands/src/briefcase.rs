@@ -15,8 +15,9 @@ use polyfs_mirror::{Options, TreePath};
 use polyfs_mirror_runner::{Connection, Progress, summary};
 use polyfs_schema::volume::identity::VolumeIdentity;
 
-use crate::reporter::Reporter;
-use crate::{cluster, passphrase};
+use crate::cluster;
+use crate::terminal::passphrase;
+use crate::terminal::reporter::Reporter;
 
 /// Each sync first verifies this much content, so that damage shows up while a good copy is at hand.
 const SCRUB_BYTES: u64 = 256 << 20;

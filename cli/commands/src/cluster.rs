@@ -1,5 +1,11 @@
 //! Connects to the cluster that the command line names.
 
+pub(crate) mod admin;
+pub(crate) mod hosts;
+pub(crate) mod node_names;
+pub(crate) mod rejection;
+pub(crate) mod tolerance;
+
 use polyfs_command_line::Cluster;
 pub(crate) use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::cluster::{self, ClusterAddress};

@@ -14,7 +14,8 @@ use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::Credentials;
 use serde_json::json;
 
-use crate::{cluster, credentials, outcome};
+use crate::terminal::outcome;
+use crate::{cluster, credentials};
 
 const PREFIX: &str = "polyfs-login-";
 /// How long the cluster gets to reject a wrong secret.

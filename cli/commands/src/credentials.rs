@@ -1,5 +1,8 @@
 //! Loads this process's secret or token, and implements `polyfs secret new`.
 
+pub(crate) mod default_secret;
+pub(crate) mod disk_key;
+
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -8,8 +11,7 @@ use polyfs_command_line::{Command, Invocation, Node};
 use polyfs_mount::{goes_to_background, kept_secret, worker};
 use polyfs_runtime_tokio::Credentials;
 
-use crate::default_secret;
-use crate::listen::Server;
+use crate::machine::listen::Server;
 
 /// Makes all connections of this process use the given credentials.
 pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
@@ -50,7 +52,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         }
         // The nodes of the disks cannot read a pipe again.
         (Command::Node(Node::Run(node)), Some(secret), _)
-            if node.directories().len() > 1 && !crate::disk_assignment::is_child() =>
+            if node.directories().len() > 1 && !crate::machine::disk_assignment::is_child() =>
         {
             kept_secret::keep(secret);
             Credentials::from_secret_file(kept_secret::resolve(secret))?
@@ -84,7 +86,7 @@ fn install_default(invocation: &Invocation) -> anyhow::Result<()> {
             }
             return Ok(());
         }
-        Command::Node(Node::Run(node)) => crate::listen::check_address(node)?,
+        Command::Node(Node::Run(node)) => crate::machine::listen::check_address(node)?,
         _ => {}
     }
     match Server::of(&invocation.command) {

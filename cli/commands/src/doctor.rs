@@ -26,9 +26,10 @@ use self::facts::Facts;
 use self::finding::{Check, Finding, Severity};
 use self::problem::Problem;
 use crate::advice::{Advisor, Remedy};
-use crate::data_dir::data_dir;
-use crate::tolerance::{self, ToleranceReport};
-use crate::{cluster, outcome};
+use crate::cluster::tolerance::{self, ToleranceReport};
+use crate::cluster::{self};
+use crate::machine::data_dir::data_dir;
+use crate::terminal::outcome;
 
 #[derive(Default)]
 struct Report {
@@ -50,7 +51,7 @@ pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
     })?;
     report.findings.extend([host::kernel(), host::fuse()]);
     report.findings.extend(mounts::check());
-    if !report.has_zones && crate::boot_id::is_overridden() {
+    if !report.has_zones && crate::machine::boot_id::is_overridden() {
         let is_passed = |it: &Finding| (it.check, it.severity) == (Check::Zones, Severity::Ok);
         report.findings.retain(|it| !is_passed(it));
         report.findings.push(host::container_boot_id());

@@ -159,7 +159,7 @@ fn examples_parse() {
 fn settings_parse() {
     check("setting", |line| {
         let (name, value) = line.split_once(' ').unwrap();
-        crate::setting_change::normalize(name, value).map_err(anyhow::Error::msg)?;
+        crate::settings::change::normalize(name, value).map_err(anyhow::Error::msg)?;
         Ok(())
     });
 }
@@ -180,7 +180,7 @@ fn volume_options_parse() {
 #[test]
 fn mount_options_parse() {
     check("mount-option", |line| {
-        crate::mount_helper::tests::flags(&format!("-o {line}")).map(drop)
+        crate::mount::mount_helper::tests::flags(&format!("-o {line}")).map(drop)
     });
 }
 

@@ -19,7 +19,8 @@ use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
 use self::shards::RemovedShards;
-use crate::{cluster, temp_files};
+use crate::cluster;
+use crate::machine::temp_files;
 
 /// Audits and prints.
 pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {

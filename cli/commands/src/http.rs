@@ -1,5 +1,7 @@
 //! `--http`: connects the HTTP server to the nodes of this process.
 
+pub(crate) mod overview;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,10 +18,10 @@ use polyfs_schema::volume::Phase;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
 
+use self::overview::Overview;
 use crate::cluster::ClusterAccess;
 use crate::console;
 use crate::metrics::{self, Exporter};
-use crate::overview::Overview;
 
 const STARTING: &str = "the node is starting, or waiting to join its cluster";
 const STOPPING: &str = "the node is stopping";

@@ -9,72 +9,33 @@
 
 mod advice;
 mod backup;
-mod backup_status;
-mod boot_id;
 mod briefcase;
-mod claims;
 mod cluster;
 mod console;
+mod containers;
 mod credentials;
-mod data_dir;
-mod data_disk;
-mod default_secret;
-mod disk_assignment;
-mod disk_key;
-mod disks;
-mod docker;
 mod doctor;
 #[cfg(test)]
 mod documented_tests;
-mod drain;
-mod erasure;
+mod events;
 mod fsck;
-mod fstab;
-mod hosts;
 mod http;
-mod kubernetes;
-mod listen;
 mod logging;
+mod machine;
 mod man_pages;
-mod memory;
 mod metrics;
 mod mirror;
-mod mirror_status;
 mod mount;
-mod mount_guard;
-mod mount_health;
-mod mount_helper;
 mod node;
-mod node_names;
-mod operator;
-mod outcome;
-mod overview;
-mod package;
-mod passphrase;
-mod path_checks;
-mod policy;
-mod prompt;
 mod recover;
-mod rejection;
-mod report_file;
-mod reporter;
-mod rollback;
 mod salvage;
-mod schedule;
 mod scrub;
 mod secure;
-mod setting_change;
+mod settings;
 mod snapshot;
-mod snapshot_limit;
-mod space;
 mod status;
-mod stop_check;
-mod stopped_nodes;
-mod systemd_helper;
-mod tags;
-mod temp_files;
+mod terminal;
 mod token;
-mod tolerance;
 mod top;
 mod trace;
 mod transfer;
@@ -93,18 +54,18 @@ use polyfs_command_line::{Command, Invocation, Node, parsing};
 use polyfs_mount::{goes_to_background, reload, shutdown, worker};
 use polyfs_schema::escape::escaped;
 
-use crate::reporter::Reporter;
+use crate::terminal::reporter::Reporter;
 
 /// Parses the command line, starts logging, and runs the command.
 pub fn main() -> ExitCode {
-    if mount_helper::is_invoked() {
-        return mount_helper::run();
+    if mount::mount_helper::is_invoked() {
+        return mount::mount_helper::run();
     }
-    if let Some(result) = systemd_helper::run_if_invoked() {
+    if let Some(result) = mount::systemd_helper::run_if_invoked() {
         return result.map_or_else(|error| output::fail(&error), |()| ExitCode::SUCCESS);
     }
     let typed = std::env::args_os().collect();
-    let invocation = match parsing::parse_on_host(typed, package::settings().as_ref()) {
+    let invocation = match parsing::parse_on_host(typed, machine::package::settings().as_ref()) {
         Ok(invocation) => invocation,
         Err(error) => {
             let text = error.to_string();
@@ -149,25 +110,25 @@ fn exit_with_usage(mut error: clap::Error) -> ! {
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     if let Some((budget, tags)) = invocation.command.node_flags() {
-        memory::install(budget);
-        tags::install(tags, &invocation.command)?;
+        machine::memory::install(budget);
+        machine::tags::install(tags, &invocation.command)?;
     }
     credentials::install(&invocation)?;
-    disk_key::install(&invocation, disk_assignment::is_child())?;
+    credentials::disk_key::install(&invocation, machine::disk_assignment::is_child())?;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
-        Command::Node(Node::Run(options)) => disks::run(options, node::run)?,
-        Command::Node(Node::Admin(command)) => operator::node(&command)?,
+        Command::Node(Node::Run(options)) => node::disks::run(options, node::run)?,
+        Command::Node(Node::Admin(command)) => node::admin::run(&command)?,
         Command::Volume(command) => volume::run(&command)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
-        Command::Settings(command) => operator::settings(&command)?,
+        Command::Settings(command) => settings::run(&command)?,
         Command::Token(command) => token::run(&command)?,
         Command::Console(options) => console::run(&options)?,
         Command::Secure(options) => secure::run(&options)?,
         Command::Secret(SecretCommand::New) => {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
         }
-        Command::Events(options) => operator::events(&options)?,
+        Command::Events(options) => events::run(&options)?,
         Command::Top(options) => top::run(&options)?,
         Command::Trace(options) => trace::run(&options)?,
         Command::Watch(options) => watch::run(&options)?,
@@ -190,8 +151,8 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
             Reporter::run(options.format, |it| salvage::run(&options, it))?
         }
         Command::ManPages { directory } => man_pages::write(&directory)?,
-        Command::Docker(command) => docker::run(command, &invocation.credentials)?,
-        Command::Kubernetes(command) => kubernetes::run(command)?,
+        Command::Docker(command) => containers::docker::run(command, &invocation.credentials)?,
+        Command::Kubernetes(command) => containers::kubernetes::run(command)?,
         Command::Completions { shell } => {
             output::print(polyfs_command_line::completions(shell).trim_end())?
         }

@@ -28,9 +28,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::exposition::Exposition;
-use crate::cluster::ClusterAccess;
-use crate::hosts::Hosts;
-use crate::tolerance;
+use crate::cluster::hosts::Hosts;
+use crate::cluster::{ClusterAccess, tolerance};
 
 /// The media type of [`Exporter::text`].
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

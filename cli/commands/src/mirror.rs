@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use polyfs_command_line::mirror_options::Mirror;
 use polyfs_mirror_runner::MirrorConfig;
 
-use crate::{cluster, rejection};
+use crate::cluster::{self, rejection};
 
 pub(crate) fn run(options: Mirror) -> anyhow::Result<ExitCode> {
     rejection::exit_in_background(&options.common.cluster)?;

@@ -1,5 +1,9 @@
 //! Translates the flags of the commands that mount into the settings of [`polyfs_mount`].
 
+pub(crate) mod guard;
+pub(crate) mod mount_helper;
+pub(crate) mod systemd_helper;
+
 use std::path::Path;
 
 use polyfs_cli_support::output::usage;

@@ -1,5 +1,11 @@
 //! `polyfs node`: runs one node, optionally with a waypoint and a mount in the same process.
 
+pub(crate) mod admin;
+pub(crate) mod disks;
+mod drain;
+mod rollback;
+mod stop_check;
+
 use std::path::Path;
 
 use polyfs_cli_support::output::usage;
@@ -13,11 +19,13 @@ use polyfs_schema::level::Level;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::{cgroup, install};
 
-use crate::docker::maintenance;
-use crate::hosts::NodeReport;
+use crate::cluster::hosts::NodeReport;
+use crate::containers::maintenance;
+use crate::credentials::default_secret;
 use crate::http::Http;
-use crate::listen::{advertised_address, check_address, hidden_loopback, warn_if_open};
-use crate::{cluster, default_secret, mount, path_checks, waypoint};
+use crate::machine::listen::{advertised_address, check_address, hidden_loopback, warn_if_open};
+use crate::machine::path_checks;
+use crate::{cluster, mount, waypoint};
 
 /// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
@@ -28,10 +36,10 @@ pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Res
         path_checks::check(&options.data, mountpoint)?;
     }
     path_checks::check_data(&options.data)?;
-    crate::data_disk::check(&options.data)?;
+    crate::machine::data_disk::check(&options.data)?;
     if let Some(database) = database {
         path_checks::check_database(database, options.mount.as_deref())?;
-        crate::data_disk::check_database(&options.data, database)?;
+        crate::machine::data_disk::check_database(&options.data, database)?;
     }
     // The supervisor does this too, unless it is of an earlier release.
     if is_in_host_pod()
@@ -48,7 +56,7 @@ fn is_in_host_pod() -> bool {
 }
 
 async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
-    let memory_bytes = crate::memory::per_node(crate::disk_assignment::count())?;
+    let memory_bytes = crate::machine::memory::per_node(crate::machine::disk_assignment::count())?;
     maintenance::until_started().await;
     warn_if_open(&options.listen);
     let runtime = TokioRuntime::new();
@@ -103,7 +111,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         expect: options.expect.unwrap_or(1),
         join_only: options.join_only,
     };
-    crate::boot_id::warn_without(&config.zone);
+    crate::machine::boot_id::warn_without(&config.zone);
     let mut end = signals::listen()?;
     let mut running = tokio::select! {
         biased;
@@ -112,7 +120,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         running = opened.serve(config) => running.map_err(classify)?,
     };
     http.attach(std::slice::from_ref(&running), &options.waypoint);
-    crate::tags::report(&*running, &options.data);
+    crate::machine::tags::report(&*running, &options.data);
     let _report = NodeReport::send(&*running);
     signals::announce("ready", &running.handle().address())?;
     let result = run_until_stopped(&mut *running, options, &mut end).await;

@@ -3,6 +3,8 @@
 //! All checks run before any change. Survivors on different machines exchange reports through files.
 
 mod preview;
+pub(crate) mod report_file;
+pub(crate) mod stopped_nodes;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -22,9 +24,10 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::messages::List;
 
-use crate::prompt::{self, Confirmation};
-use crate::reporter::Reporter;
-use crate::{cluster, report_file, stopped_nodes, temp_files};
+use crate::cluster;
+use crate::machine::temp_files;
+use crate::terminal::prompt::{self, Confirmation};
+use crate::terminal::reporter::Reporter;
 
 /// A data directory's share of the progress bar, of which opening it is the first half.
 const READING_STEPS: usize = 200;

@@ -13,8 +13,8 @@ use polyfs_daemon::offline::{self, SalvageSource};
 use serde_json::json;
 
 use self::destination::Destination;
-use crate::reporter::Reporter;
-use crate::stopped_nodes;
+use crate::recover::stopped_nodes;
+use crate::terminal::reporter::Reporter;
 
 pub(crate) fn run(options: &Options, reporter: &Reporter) -> anyhow::Result<()> {
     container::require_persistent(&options.to)?;

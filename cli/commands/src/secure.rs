@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome;
+use crate::terminal::outcome;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Includes a sync of the node's disk.

@@ -1,5 +1,7 @@
 //! `polyfs snapshot`: runs the commands and prints their results.
 
+mod schedule;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_access::snapshot;
@@ -16,10 +18,10 @@ use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 
 use crate::cluster;
-use crate::outcome::report;
-use crate::space::incomplete_note;
+use crate::terminal::outcome::report;
 use crate::transfer::outage;
 use crate::volume::progress_bar;
+use crate::volume::space::incomplete_note;
 
 /// A command's result, as JSON and as text.
 type Outcome = anyhow::Result<(Value, String)>;
@@ -37,7 +39,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
         }
         SnapshotCommand::Schedule(options) => report(
             &options.common,
-            cluster::block_on(crate::schedule::execute(options)),
+            cluster::block_on(schedule::execute(options)),
         ),
         SnapshotCommand::Restore(target) => {
             report(&target.common, cluster::block_on(restore(target)))

@@ -1,5 +1,9 @@
 //! `polyfs status`: a cluster's health, as text or JSON. The exit code is 1 if the cluster is unavailable.
 
+pub(crate) mod backups;
+pub(crate) mod erasure;
+pub(crate) mod mirrors;
+pub(crate) mod mounts;
 pub(crate) mod relays;
 pub(crate) mod report;
 
@@ -25,23 +29,24 @@ use polyfs_schema::messages::HealthReason;
 use polyfs_schema::placement::ENCRYPTED;
 use serde_json::{Value, json};
 
+use self::backups::Backups;
+use self::erasure::SealedBlocks;
+use self::mirrors::Mirrors;
+use self::mounts::Mounts;
 use self::report::{
     LevelSummary, MasterGroup, MoveRow, NodeRow, StatusReport, cause_name, members, state_name,
     waits_for_mounts,
 };
 use crate::advice::{Advisor, Remedy};
-use crate::backup_status::Backups;
-use crate::erasure::SealedBlocks;
-use crate::hosts::Hosts;
-use crate::mirror_status::Mirrors;
-use crate::mount_health::Mounts;
-use crate::outcome::health_name;
-use crate::policy::Placement;
+use crate::cluster::hosts::Hosts;
+use crate::cluster::tolerance::{self, ToleranceReport};
+use crate::cluster::{self};
 use crate::secure::Survey;
-use crate::snapshot_limit::LimitWarning;
-use crate::tolerance::{self, ToleranceReport};
+use crate::terminal::outcome::health_name;
+use crate::volume;
+use crate::volume::policy::Placement;
 use crate::volume::recreated::Recreated;
-use crate::{cluster, volume};
+use crate::volume::snapshot_limit::LimitWarning;
 
 /// The refresh interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest};
 use serde_json::{Value, json};
 
-use crate::outcome::print;
+use crate::terminal::outcome::print;
 use crate::{cluster, credentials, secure};
 
 pub(crate) fn run(command: &TokenCommand) -> anyhow::Result<()> {

@@ -24,7 +24,7 @@ use polyfs_schema::place::Ino;
 use polyfs_transfer::{EntryPath, Sink, Source, Totals};
 use tokio::sync::oneshot;
 
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 
 /// Covers an election.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);

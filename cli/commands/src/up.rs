@@ -19,12 +19,14 @@ use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::{PlaintextPeers, TokioRuntime};
 use polyfs_schema::volume::{Setting, VolumeError};
 
-use crate::cluster::ClusterAccess;
-use crate::data_dir::{data_dir, node_directory};
-use crate::hosts::NodeReport;
+use crate::cluster::hosts::NodeReport;
+use crate::cluster::{self, ClusterAccess};
+use crate::credentials::default_secret;
 use crate::http::Http;
-use crate::listen::{is_loopback, warn_if_open};
-use crate::{cluster, default_secret, mount, path_checks};
+use crate::machine::data_dir::{data_dir, node_directory};
+use crate::machine::listen::{is_loopback, warn_if_open};
+use crate::machine::path_checks;
+use crate::mount;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -39,13 +41,13 @@ pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
     let data = data_dir(options.data.as_deref())?;
     path_checks::check(&data, &options.mountpoint)?;
     path_checks::check_data(&data)?;
-    crate::data_disk::check(&data)?;
+    crate::machine::data_disk::check(&data)?;
     // Raft, the peer connections and the client share one thread, which is faster than two.
     cluster::block_on(up(options, &addresses, &data))
 }
 
 async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<()> {
-    let memory_bytes = crate::memory::per_node(options.nodes)?;
+    let memory_bytes = crate::machine::memory::per_node(options.nodes)?;
     check_node_count(data, options.nodes)?;
     let runtime = TokioRuntime::new();
     if options.listen.is_some() {
@@ -160,7 +162,7 @@ async fn start_nodes(
         share_zone(&opened, listen)?;
     }
     if options.listen.is_some() {
-        crate::boot_id::warn_without(&opened[0].zone(None)?);
+        crate::machine::boot_id::warn_without(&opened[0].zone(None)?);
     }
     let waypoint = match options.listen {
         Some(listen) => crate::waypoint::serve_in(runtime, &listen.to_string(), data).await?,
@@ -180,7 +182,7 @@ async fn start_nodes(
             join_only: !(is_new && nodes.is_empty()),
         };
         let running = node.serve(joining).await?;
-        crate::tags::report(&*running, data);
+        crate::machine::tags::report(&*running, data);
         nodes.push(running);
     }
     Ok(nodes)

@@ -5,10 +5,13 @@ mod copy;
 mod creation;
 mod export;
 mod import;
+pub(crate) mod policy;
 pub(crate) mod recreated;
 mod release;
 mod rename;
 pub(crate) mod services;
+pub(crate) mod snapshot_limit;
+pub(crate) mod space;
 mod status;
 mod table;
 
@@ -41,13 +44,13 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::creation::{clone, create};
+use self::policy::{Placement, PlacementRow, PolicyRow};
+use self::snapshot_limit::LimitWarning;
+use self::space::SpaceSummary;
 pub(crate) use self::status::status_text;
 use self::table::{UNAVAILABLE, to_table};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::{failure, report};
-use crate::policy::{self, Placement, PlacementRow, PolicyRow};
-use crate::snapshot_limit::{self, LimitWarning};
-use crate::space::SpaceSummary;
+use crate::terminal::outcome::{failure, report};
 use crate::transfer::outage;
 
 /// The options and figures of all volumes that are not in their records.

@@ -17,9 +17,10 @@ use polyfs_runtime_tokio::{Lock, LockError, TokioDir, TokioRuntime, lock_file};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::waypoint::{Answer, Request};
 
-use crate::data_dir::data_dir;
-use crate::listen::{at_port, hidden_loopback, is_loopback, warn_if_open};
-use crate::{cluster, default_secret};
+use crate::cluster;
+use crate::credentials::default_secret;
+use crate::machine::data_dir::data_dir;
+use crate::machine::listen::{at_port, hidden_loopback, is_loopback, warn_if_open};
 
 /// The state of `--serve-waypoint`, in a data directory.
 pub(crate) const NODE_STATE_FILE: &str = "waypoint/clusters";
@@ -43,7 +44,7 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     warn_if_open(listen);
     let runtime = TokioRuntime::new();
     let open = |path: &Path| {
-        crate::data_disk::check_waypoint(path)?;
+        crate::machine::data_disk::check_waypoint(path)?;
         state_file(path, listen)
     };
     let state = match state {

@@ -4,7 +4,7 @@ use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::LockError;
 
 use super::{Fix, Remedy};
-use crate::package;
+use crate::machine::package;
 
 const RESTART: &str = "systemctl restart polyfs-node";
 

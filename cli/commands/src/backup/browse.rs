@@ -13,7 +13,7 @@ use polyfs_transfer::{Entry, Kind};
 use serde_json::{Value, json};
 
 use super::{Site, maintain, parse_path};
-use crate::outcome::report;
+use crate::terminal::outcome::report;
 use crate::transfer::problems::{self, path_text, warn_of_socket};
 
 /// Prints the readable entries even if it fails for others.

@@ -28,8 +28,8 @@ use serde_json::json;
 use super::snapshots::Snapshots;
 use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::failure;
-use crate::passphrase;
+use crate::terminal::outcome::failure;
+use crate::terminal::passphrase;
 use crate::transfer::reader::ClusterReader;
 use crate::transfer::{Session, outage, volume_options};
 

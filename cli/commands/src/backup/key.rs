@@ -7,8 +7,8 @@ use polyfs_command_line::backup_options::ChangePassphrase;
 use serde_json::json;
 
 use super::{Outcome, Site};
-use crate::outcome::failure;
-use crate::passphrase;
+use crate::terminal::outcome::failure;
+use crate::terminal::passphrase;
 
 pub(super) fn change_passphrase(options: &ChangePassphrase) -> Outcome {
     let file = options.new_passphrase_file.as_deref();

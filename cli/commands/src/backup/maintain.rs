@@ -8,7 +8,7 @@ use polyfs_schema::volume::claim::is_claim_name;
 use serde_json::{Value, json};
 
 use super::{Outcome, Site, now, to_json};
-use crate::outcome::report;
+use crate::terminal::outcome::report;
 
 /// Prints the intact backups even if it fails for a damaged one.
 pub(super) fn list(location: &Location, volume: Option<&str>) -> anyhow::Result<()> {

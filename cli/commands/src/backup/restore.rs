@@ -24,9 +24,9 @@ use serde_json::json;
 
 use super::{Meter, Outcome, Site, on_thread, parse_path, to_json};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::failure;
-use crate::policy::{is_never_met, to_flags};
+use crate::terminal::outcome::failure;
 use crate::transfer::{Session, local_failure, margin, problems, volume_options};
+use crate::volume::policy::{is_never_met, to_flags};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
@@ -378,7 +378,8 @@ async fn create_with_policy(
                 (refused, error)
             }
             (policy, result) => {
-                crate::policy::warn(access, policy.as_ref().filter(|_| result.is_ok())).await;
+                crate::volume::policy::warn(access, policy.as_ref().filter(|_| result.is_ok()))
+                    .await;
                 return result;
             }
         };

@@ -23,7 +23,7 @@ use super::create::{host_name, label};
 use super::restore::{self, ACTION, Filled, Job};
 use super::{Interrupted, Outcome, Site, on_thread, to_json};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::{Failure, code, failure};
+use crate::terminal::outcome::{Failure, code, failure};
 use crate::transfer::problems;
 
 /// Every cluster has this volume, so it is filled in place.
@@ -167,7 +167,7 @@ impl Restorer<'_> {
         }
         self.finish(&job, &existing).await?;
         if let Some(wanted) = job.policy().filter(|it| *it != current) {
-            let flags = crate::policy::to_flags(&wanted);
+            let flags = crate::volume::policy::to_flags(&wanted);
             output::notice(&format!(
                 "warning: volume {name} was filled in place; give it its policy with `polyfs volume copy {name} {flags}`"
             ));

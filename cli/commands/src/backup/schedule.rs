@@ -22,9 +22,9 @@ use serde_json::json;
 use super::bearers::Bearers;
 use super::create::{Runner, clip, parse_excludes, tracked};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
-use crate::outcome::{code, failure};
+use crate::cluster::{self, rejection};
+use crate::terminal::outcome::{code, failure};
 use crate::transfer::outage::Outages;
-use crate::{cluster, rejection};
 
 /// The time between two looks for new volumes.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
 
 use super::{Meter, Site, now};
-use crate::outcome::report;
+use crate::terminal::outcome::report;
 use crate::transfer::problems::path_text;
 
 pub(super) fn run(options: &Verify) -> anyhow::Result<()> {

@@ -11,7 +11,8 @@ use polyfs_mount::background;
 use polyfs_mount::shutdown::ShutdownSocket;
 
 use super::{check_disjoint, failure, open};
-use crate::{cluster, passphrase};
+use crate::cluster;
+use crate::terminal::passphrase;
 
 /// The pause between commits.
 const TICK: Duration = Duration::from_millis(250);

@@ -10,17 +10,16 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
 
 use super::network::Links;
-use crate::backup_status::Backups;
-use crate::cluster::ClusterAccess;
-use crate::erasure::SealedBlocks;
-use crate::hosts::Hosts;
-use crate::mirror_status::Mirrors;
-use crate::mount_health::Mounts;
-use crate::policy::Placement;
+use crate::cluster::hosts::Hosts;
+use crate::cluster::{ClusterAccess, tolerance};
 use crate::secure::{SecurityWarning, Survey};
+use crate::status::backups::Backups;
+use crate::status::erasure::SealedBlocks;
+use crate::status::mirrors::Mirrors;
+use crate::status::mounts::Mounts;
 use crate::status::report::StatusReport;
 use crate::status::{self, Observation};
-use crate::tolerance;
+use crate::volume::policy::Placement;
 
 pub(crate) struct Facts {
     pub(crate) known: ClusterView,

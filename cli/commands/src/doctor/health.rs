@@ -9,10 +9,10 @@ use super::facts::{Facts, Node};
 use super::finding::{Check, Finding, Fix, shell_word};
 use super::problem::Problem;
 use crate::advice::{Remedy, THREE_NODES};
-use crate::backup_status::{BackupRow, BackupState};
-use crate::mirror_status::{MirrorRow, MirrorState};
-use crate::snapshot_limit::LimitWarning;
+use crate::status::backups::{BackupRow, BackupState};
+use crate::status::mirrors::{MirrorRow, MirrorState};
 use crate::volume::VolumeRow;
+use crate::volume::snapshot_limit::LimitWarning;
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
 

@@ -16,7 +16,7 @@ use procfs::process::Process;
 use super::finding::{Check, Finding, Fix};
 use super::problem::Problem;
 use crate::advice::Remedy;
-use crate::path_checks;
+use crate::machine::path_checks;
 
 const FUSE_DEVICE: u64 = makedev(10, 229);
 const CAP_SYS_ADMIN: u64 = 1 << 21;
@@ -56,7 +56,7 @@ pub(super) fn kernel_release(release: &str) -> Finding {
 
 pub(super) fn container_boot_id() -> Finding {
     Problem::ContainerBootId.warning(
-        crate::boot_id::PROBLEM.into(),
+        crate::machine::boot_id::PROBLEM.into(),
         Remedy::SetZone("Give each node the name of its physical machine as its zone."),
     )
 }

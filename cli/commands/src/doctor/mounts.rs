@@ -11,11 +11,11 @@ use polyfs_supervisor::host_disks::resolve;
 use super::finding::{Check, Finding};
 use super::problem::Problem;
 use crate::advice::Remedy;
-use crate::fstab::{self, Entry};
-use crate::mount_guard::BareDirectory;
-use crate::mount_helper::FOREVER;
-use crate::systemd_helper::generator::{self, TIMEOUT_OPTION};
-use crate::systemd_helper::unit_name;
+use crate::machine::fstab::{self, Entry};
+use crate::mount::guard::BareDirectory;
+use crate::mount::mount_helper::FOREVER;
+use crate::mount::systemd_helper::generator::{self, TIMEOUT_OPTION};
+use crate::mount::systemd_helper::unit_name;
 
 const AFTER_NETWORK: &str = "x-systemd.after=network-online.target";
 const AFTER_NODE: &str = "x-systemd.after=polyfs-node.service";

@@ -4,10 +4,10 @@ use polyfs_schema::messages::HealthReason;
 
 use super::finding::{Check, Finding, Severity};
 use crate::advice::Remedy;
-use crate::hosts::HostWarning;
+use crate::cluster::hosts::HostWarning;
 use crate::secure::SecurityWarning;
-use crate::snapshot_limit::LimitWarning;
 use crate::volume::recreated::Recreated;
+use crate::volume::snapshot_limit::LimitWarning;
 
 #[derive(Clone, Copy)]
 pub(super) enum Problem<'a> {

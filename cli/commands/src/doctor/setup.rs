@@ -15,8 +15,8 @@ use super::finding::{Check, Finding, list};
 use super::host;
 use super::problem::Problem;
 use crate::advice::{Remedy, polyfs_command};
+use crate::cluster::tolerance::shared_machines;
 use crate::secure::SecurityWarning;
-use crate::tolerance::shared_machines;
 
 const SKEW_MAX_SECONDS: f64 = 1.0;
 

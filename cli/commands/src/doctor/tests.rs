@@ -17,14 +17,14 @@ use super::facts::{Facts, Node};
 use super::finding::{Severity, shell_word};
 use super::host;
 use crate::advice::Advisor;
-use crate::backup_status::{BackupRow, BackupState};
-use crate::hosts::Hosts;
-use crate::hosts::tests::swarm_host;
-use crate::mirror_status::{MirrorRow, MirrorState};
-use crate::overview::Overview;
+use crate::cluster::hosts::Hosts;
+use crate::cluster::hosts::tests::swarm_host;
+use crate::cluster::tolerance::summary;
+use crate::http::overview::Overview;
 use crate::secure::SecurityWarning;
 use crate::status::Observation;
-use crate::tolerance::summary;
+use crate::status::backups::{BackupRow, BackupState};
+use crate::status::mirrors::{MirrorRow, MirrorState};
 use crate::volume::VolumeRow;
 
 fn tolerance(nodes: &[Node], groups: &[&[u64]]) -> Tolerance {

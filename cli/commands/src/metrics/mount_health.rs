@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_mount_has_one_series_for_each_cause_and_one_for_its_losses() {
         let mut out = Exposition::default();
-        series(&mut out, &crate::mount_health::tests::sample());
+        series(&mut out, &crate::status::mounts::tests::sample());
         let text = out.into_text();
         let lines = Vec::from_iter(text.lines().filter(|it| !it.starts_with('#')));
         assert_eq!(lines.len(), 2, "{text}");

@@ -8,7 +8,7 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::status::{NodeLine, Verdict};
 
 use super::exposition::Exposition;
-use crate::policy::replicas_text;
+use crate::volume::policy::replicas_text;
 
 pub(super) fn copy_only_series(out: &mut Exposition, nodes: &[NodeLine], copy_only: &[NodeId]) {
     for node in nodes {

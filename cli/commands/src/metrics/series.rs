@@ -16,7 +16,7 @@ use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;
-use crate::backup_status::age_limit_seconds;
+use crate::status::backups::age_limit_seconds;
 
 const VOLUMES_MAX: usize = 1000;
 const MOUNTS_MAX: usize = 256;

@@ -24,7 +24,7 @@ use polyfs_transfer::Metadata;
 use polyfs_transfer::directory::Inode;
 use serde_json::{Value, json};
 
-use crate::reporter::Reporter;
+use crate::terminal::reporter::Reporter;
 
 /// Holds one more link to each file with several names until the end, so that no table of paths is needed.
 const LINKS: &str = ".salvage-in-progress";
@@ -116,7 +116,7 @@ impl<'a> Destination<'a> {
 
 impl Sink for Destination<'_> {
     fn scratch(&self) -> Scratch {
-        crate::temp_files::scratch()
+        crate::machine::temp_files::scratch()
     }
 
     fn announce(&mut self, attr: &Attr) -> bool {

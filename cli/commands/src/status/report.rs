@@ -10,18 +10,18 @@ use polyfs_schema::placement::Tags;
 use serde::{Serialize, Serializer};
 
 use super::relays::RelayedRow;
-use crate::backup_status::BackupRow;
-use crate::erasure::ErasureSummary;
-use crate::hosts::HostProblemRow;
-use crate::mirror_status::MirrorRow;
-use crate::mount_health::{LossRow, ProblemRow};
-use crate::outcome::health_name;
+use crate::cluster::hosts::HostProblemRow;
+use crate::cluster::tolerance::ToleranceReport;
 use crate::secure::SecuritySummary;
-use crate::snapshot_limit::LimitWarning;
-use crate::space::SpaceSummary;
-use crate::tolerance::ToleranceReport;
+use crate::status::backups::BackupRow;
+use crate::status::erasure::ErasureSummary;
+use crate::status::mirrors::MirrorRow;
+use crate::status::mounts::{LossRow, ProblemRow};
+use crate::terminal::outcome::health_name;
 use crate::volume::VolumeRow;
 use crate::volume::recreated::Recreated;
+use crate::volume::snapshot_limit::LimitWarning;
+use crate::volume::space::SpaceSummary;
 
 /// A value that could not be fetched is `None`.
 #[derive(Clone, Serialize)]

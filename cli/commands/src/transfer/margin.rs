@@ -10,7 +10,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_transfer::volume::Admission;
 
 use crate::cluster::ClusterAccess;
-use crate::outcome::Failure;
+use crate::terminal::outcome::Failure;
 
 /// The key in the details of a [`Failure`] for lack of space.
 const SPARE_KEY: &str = "spare_bytes";

@@ -9,7 +9,7 @@ use polyfs_schema::ids::VolumeId;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 
 /// By then the master has noticed an outage that began before the work.
 const START: Duration = Duration::from_secs(15);

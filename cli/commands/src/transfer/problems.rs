@@ -5,7 +5,7 @@ use polyfs_schema::escape::escaped;
 use polyfs_transfer::{EntryPath, Loss, Problem, Problems};
 use serde_json::{Value, json};
 
-use crate::outcome::Failure;
+use crate::terminal::outcome::Failure;
 
 /// A collector that prints each problem at once.
 pub(crate) fn collector() -> Problems {

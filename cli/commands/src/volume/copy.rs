@@ -25,7 +25,7 @@ use self::passes::{Passes, Plan};
 pub(crate) use self::staged::release_snapshots;
 use super::{Settings, to_row};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::{failure, report};
+use crate::terminal::outcome::{failure, report};
 use crate::transfer::{describe, margin, outage, volume_options};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -149,7 +149,7 @@ async fn stage<'a>(
         if passes.has_begun() {
             output::notice("resuming the incomplete copy");
         }
-        crate::policy::warn(access, Some(&wanted)).await;
+        crate::volume::policy::warn(access, Some(&wanted)).await;
         step("staged");
         return Ok((staged, passes));
     }

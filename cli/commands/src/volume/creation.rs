@@ -34,7 +34,7 @@ pub(super) async fn create(
     let creation = async {
         let created =
             policy::create_with(access, name, &options, &choices, initial.as_ref()).await?;
-        crate::policy::warn(access, initial.as_ref()).await;
+        crate::volume::policy::warn(access, initial.as_ref()).await;
         match flags.is_empty()
             || flags
                 .change(policy::get(access, created.id).await?)
@@ -92,6 +92,6 @@ pub(super) async fn clone(
         &progress_bar(&options.common),
     )
     .await?;
-    crate::policy::warn(access, overrides.policy.as_ref()).await;
+    crate::volume::policy::warn(access, overrides.policy.as_ref()).await;
     Ok(created)
 }

@@ -134,7 +134,7 @@ pub(crate) fn run(options: &Export) -> anyhow::Result<()> {
     let (common, format) = (&options.common, Format::of(&options.destination));
     if !matches!(format, Ok(Format::Stdout)) {
         let result = format.and_then(|format| cluster::block_on(execute(options, format)));
-        return crate::outcome::report(common, result);
+        return crate::terminal::outcome::report(common, result);
     }
     if common.json {
         return Err(usage(

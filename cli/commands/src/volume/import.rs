@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 use super::creation::owned_by_caller;
 use super::{Settings, check_erasure, set_erasure, to_row};
 use crate::cluster::{self, ClusterAccess};
-use crate::outcome::failure;
-use crate::snapshot_limit;
+use crate::terminal::outcome::failure;
 use crate::transfer::{Session, copy, describe, local_failure, margin, on_thread, progress_bar};
+use crate::volume::snapshot_limit;
 
 /// An open source, and what is known of its size.
 struct Input {
@@ -109,7 +109,7 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
     let policy = create.initial_policy();
     let staged =
         volume::policy::create_with(access, &staged, &root, &choices, policy.as_ref()).await?;
-    crate::policy::warn(access, policy.as_ref()).await;
+    crate::volume::policy::warn(access, policy.as_ref()).await;
     let config = Session::config(&staged.record.name, false);
     let filled = async {
         let session = Session::open(client::open(access.clone(), config)).await?;

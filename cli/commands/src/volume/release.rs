@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Settings, to_row};
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 
 /// Returns the result as JSON and as text.
 pub(super) async fn run(access: &ClusterAccess, name: &str) -> anyhow::Result<(Value, String)> {

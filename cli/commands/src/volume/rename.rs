@@ -13,8 +13,8 @@ use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo, VolumeRecord};
 
 use super::services;
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
 use crate::secure;
+use crate::terminal::outcome::failure;
 
 pub(super) async fn rename(access: &ClusterAccess, options: &Rename) -> anyhow::Result<VolumeInfo> {
     let new = &options.new_name;

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::advice::polyfs_command;
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 
 /// The host name in the reports that a swarm's managers share. No host can have it.
 pub(crate) const SWARM_NAME: &str = "(swarm)";

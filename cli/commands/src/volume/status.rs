@@ -3,8 +3,8 @@
 use polyfs_cli_support::format::bytes;
 
 use super::{Listing, quota_warning};
-use crate::snapshot_limit::LimitWarning;
-use crate::space::SpaceSummary;
+use crate::volume::snapshot_limit::LimitWarning;
+use crate::volume::space::SpaceSummary;
 
 /// The lines of `polyfs status`, each after a newline.
 pub(crate) fn status_text(listing: &Listing) -> String {

@@ -10,8 +10,8 @@ use polyfs_schema::volume::VolumeInfo;
 
 use super::{Listing, exact_size, limits, metadata_mode};
 use crate::cluster::ClusterAccess;
-use crate::policy;
-use crate::space::incomplete_note;
+use crate::volume::policy;
+use crate::volume::space::incomplete_note;
 
 /// The state that is shown for a volume whose data cannot be read.
 pub(super) const UNAVAILABLE: &str = "unavailable";

@@ -26,7 +26,7 @@ use polyfs_transfer::{Error, Totals};
 
 use super::{Spoiled, staged, step};
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 use crate::transfer::reader::ClusterReader;
 use crate::transfer::{Session, copy_failure, margin, outage, progress_bar};
 

@@ -11,7 +11,7 @@ use polyfs_schema::volume::{Phase, Setting, VolumeError, VolumeInfo, VolumeOptio
 
 use super::passes::Plan;
 use crate::cluster::ClusterAccess;
-use crate::outcome::failure;
+use crate::terminal::outcome::failure;
 
 /// The nonce in a staged name has the ID of the source above this many bits.
 const DIGEST_BITS: u32 = 40;
@@ -85,7 +85,7 @@ pub(super) async fn find_or_create(
         result => result?,
     }
     remove_unused_snapshots(access, plan.source.id).await;
-    crate::policy::check(name, wanted)?;
+    crate::volume::policy::check(name, wanted)?;
     match volume::find(access, &staged).await {
         Ok(found) => {
             // A copy that began on plain disks starts again.
