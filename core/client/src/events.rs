@@ -4,12 +4,14 @@ use polyfs_schema::request::RecallKind;
 use polyfs_schema::vfs::Call;
 
 use super::calls::{completion, dispatch, locking, runner, sharing, signals};
-use super::content::{disk_results, leaders, lease, queue, recall, renewal, view_leases};
+use super::content::calls::queue;
+use super::content::leases::{leaders, lease, recall, renewal, view_leases};
+use super::content::reads::disk_results;
 use super::deferred::driver;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
-use super::requests::receive::RequestEvent;
-use super::requests::{receive, send, transfers};
+use super::requests::receive::{self, RequestEvent};
+use super::requests::{send, transfers};
 use super::session::SessionEvent;
 use super::takeover::{self, check, tracking};
 use super::timers::Wake;

@@ -22,7 +22,8 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Instant;
 
 use super::calls::{completion, locking};
-use super::content::{leaders, snapshot, view_leases};
+use super::content::leases::{leaders, view_leases};
+use super::content::state::handover;
 use super::deferred::rescue;
 use super::events;
 use super::parts::{Parts, Unmount};
@@ -113,7 +114,7 @@ impl Handover {
         parts.metadata.hints.set_clock(parts.env.now.wall);
         parts.metadata.hints.observe_time(record.latest_time);
         parts.metadata.hints.paths.root = Some(root);
-        snapshot::import(&mut parts.content_context(), root, record.content);
+        handover::import(&mut parts.content_context(), root, record.content);
         Ok((Self::imported(), root))
     }
 
@@ -174,7 +175,7 @@ impl Handover {
                 }
                 parts.session.drive(&mut parts.env);
                 parts.env.timers.set(parts.env.now.mono, Wake::Leases);
-                snapshot::resume(&mut parts.content_context());
+                handover::resume(&mut parts.content_context());
                 for input in queued.into_iter().chain([Input::Tick]) {
                     events::handle(parts, input);
                 }
@@ -230,11 +231,11 @@ impl Handover {
             return self.fail(SuspendError::Busy);
         }
         locking::fail_lock_waits(parts, FsError::Interrupted);
-        snapshot::write_back(&mut parts.content_context());
+        handover::write_back(&mut parts.content_context());
         completion::send_ready(parts);
         if is_idle(parts) {
             locking::return_all_delegations(parts);
-            snapshot::release_closed(&mut parts.content_context());
+            handover::release_closed(&mut parts.content_context());
             if !core::mem::replace(views_returned, true) {
                 view_leases::release_all(&mut parts.content_context());
             }
@@ -269,7 +270,7 @@ fn is_idle(parts: &Parts) -> bool {
         && parts.deferral.is_idle()
         && parts.requests.is_idle()
         && parts.interrupts.is_idle()
-        && snapshot::is_drained(&parts.files)
+        && handover::is_drained(&parts.files)
 }
 
 fn export(parts: &Parts, session: SessionRecord) -> ClientRecord {
@@ -286,6 +287,6 @@ fn export(parts: &Parts, session: SessionRecord) -> ClientRecord {
         view_generation: parts.metadata.views.generation(),
         latest_time: parts.metadata.hints.latest_time(),
         locks: parts.locks.export(),
-        content: snapshot::export(&parts.files, &parts.metadata.hints.paths),
+        content: handover::export(&parts.files, &parts.metadata.hints.paths),
     }
 }

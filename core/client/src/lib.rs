@@ -76,8 +76,9 @@ use polyfs_schema::volume::VolumeSettings;
 use polyfs_schema::writer::WriterRefusal;
 
 use self::calls::signals;
-pub use self::content::cache::DEFERRED_QUEUE;
-use self::content::{disk_results, leaders, pages};
+use self::content::leases::{leaders, pages};
+use self::content::reads::disk_results;
+pub use self::content::state::cache::DEFERRED_QUEUE;
 use self::deferred::rescue;
 pub use self::deferred::rescue::QueueUpdate;
 pub use self::deferred::state::DeferredStats;

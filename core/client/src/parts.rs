@@ -2,8 +2,8 @@
 
 use polyfs_schema::time::Instant;
 
-use super::content::cache::ContentCache;
-use super::content::context::ContentContext;
+use super::content::state::cache::ContentCache;
+use super::content::state::context::ContentContext;
 use super::deferred::state::Deferral;
 use super::env::Env;
 use super::interrupts::Interrupts;

@@ -7,7 +7,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Refusal};
 
 use super::calls::{completion, locking, runner};
-use super::content::outage;
+use super::content::leases::outage;
 use super::deferred::driver;
 use super::locks::reclaim::Reclaim;
 use super::ops::machine::OpEvent;

@@ -9,7 +9,8 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 
 use super::calls::locking;
-use super::content::{handles, lease, outage, timeouts, view_leases};
+use super::content::calls::{handles, timeouts};
+use super::content::leases::{lease, outage, view_leases};
 use super::deferred::driver;
 use super::diagnosis::IoCause;
 use super::notices::LossCause;

@@ -7,7 +7,8 @@ use polyfs_schema::request::{Answer, MetaReply, OpBatchReply, RequestBody};
 use polyfs_schema::vfs::Reply;
 
 use super::runner;
-use crate::content::{commit, follow_up, replies};
+use crate::content::calls::replies;
+use crate::content::write_back::{commit, follow_up};
 use crate::parts::Parts;
 use crate::requests::pending::{Follower, Owner};
 use crate::requests::receive::Retired;

@@ -6,7 +6,10 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaReply, RequestBody};
 
 use super::{batched, gather, locking, runner, sharing};
-use crate::content::{commit, grant, prefetch, queue, view_leases};
+use crate::content::calls::queue;
+use crate::content::leases::{grant, view_leases};
+use crate::content::reads::prefetch;
+use crate::content::write_back::commit;
 use crate::deferred::driver;
 use crate::diagnosis::IoCause;
 use crate::ids::RequestId;

@@ -10,8 +10,8 @@ use polyfs_schema::request::{MetaOp, MetaQuery};
 use polyfs_schema::vfs::{Call, Reply};
 
 use super::{locking, runner};
-use crate::content::handles::lease_for;
-use crate::content::{handles, io, replies};
+use crate::content::calls::handles::{self, lease_for};
+use crate::content::calls::{io, replies};
 use crate::deferred::{driver, gate};
 use crate::ops::directory::{Make, ReadDir};
 use crate::ops::rename::Rename;

@@ -8,7 +8,8 @@ use polyfs_schema::request::{Answer, MetaOp, RequestBody};
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, Outcome};
 
 use super::runner;
-use crate::content::{handles, lease, replies};
+use crate::content::calls::{handles, replies};
+use crate::content::leases::lease;
 use crate::diagnosis::IoCause;
 use crate::ops::locks::LockCall;
 use crate::ops::machine::OpEvent;

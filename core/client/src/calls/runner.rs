@@ -12,8 +12,10 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Outcome, Reply};
 
 use super::{gather, locking};
-use crate::content::cache::Barrier;
-use crate::content::{barrier, grant, handles, leaders, prefetch, replies};
+use crate::content::calls::{barrier, handles, replies};
+use crate::content::leases::{grant, leaders};
+use crate::content::reads::prefetch;
+use crate::content::state::cache::Barrier;
 use crate::deferred::gate;
 use crate::diagnosis::IoCause;
 use crate::ids::TaskId;

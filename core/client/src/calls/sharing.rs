@@ -7,7 +7,7 @@ use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::request::{MetaReply, Recall, RecallKind, RequestBody};
 use polyfs_schema::time::Instant;
 
-use crate::content::fenced_files;
+use crate::content::state::fenced_files;
 use crate::parts::Parts;
 use crate::programs::facts::nanos_of;
 use crate::programs::state::Skew;

@@ -5,7 +5,7 @@ use polyfs_schema::limits::{INTERRUPT_AFTER, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OU
 use polyfs_schema::vfs::Reply;
 
 use super::{completion, dispatch, locking, runner};
-use crate::content::{handles, replies, withdraw};
+use crate::content::calls::{handles, replies, withdraw};
 use crate::diagnosis::IoCause;
 use crate::interrupts::{Abandoned, Deferred, Kind, Pending, Subject};
 use crate::parts::Parts;

@@ -17,10 +17,10 @@ pub(crate) fn find(parts: &mut Parts, id: CallId, ino: Option<Ino>) -> Option<Wa
     }
     if let Some((task, state)) = parts.tasks.replying_to(id) {
         let resource = state.op.sleeps_for();
-        let barrier = content::waits::of_task(&mut parts.content_context(), task);
+        let barrier = content::calls::waits::of_task(&mut parts.content_context(), task);
         return barrier.or(Some(resource.into()));
     }
-    ino.and_then(|ino| content::waits::of_call(&mut parts.content_context(), ino, id))
+    ino.and_then(|ino| content::calls::waits::of_call(&mut parts.content_context(), ino, id))
         .or_else(|| {
             parts
                 .interrupts

@@ -10,7 +10,7 @@ use polyfs_schema::request::{Answer, MetaQuery, MetaReply, RequestBody};
 use super::leases::Acquiring;
 use super::ownership;
 use super::state::Deferral;
-use crate::content::context::ContentContext;
+use crate::content::state::context::ContentContext;
 
 /// The assumed entries of a directory whose attributes are not cached.
 const ENTRIES_ASSUMED: u64 = 16;

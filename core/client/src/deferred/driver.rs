@@ -17,13 +17,13 @@ use polyfs_schema::request::{
 
 use super::lease_credits::LeaseCredits;
 use super::leases::Leases;
-use super::ownership::BACKOFF;
+use super::ownership::{self, BACKOFF};
 use super::queue::{Entry, inodes_of};
 use super::state::{Deferral, Miss};
-use super::{ahead, gate, ownership};
-use crate::content::cache::DEFERRED_QUEUE;
-use crate::content::context::ContentContext;
-use crate::content::deferred_files;
+use super::{ahead, gate};
+use crate::content::state::cache::DEFERRED_QUEUE;
+use crate::content::state::context::ContentContext;
+use crate::content::state::deferred_files;
 use crate::diagnosis::IoCause;
 use crate::metadata::views::Views;
 use crate::notices::LossCause;

@@ -13,8 +13,8 @@ use polyfs_schema::vfs::{Call, Handle, Reply};
 
 use super::ownership;
 use super::state::{Deferral, Miss};
-use crate::content::context::ContentContext;
-use crate::content::deferred_files;
+use crate::content::state::context::ContentContext;
+use crate::content::state::deferred_files;
 
 #[expect(
     clippy::wildcard_enum_match_arm,

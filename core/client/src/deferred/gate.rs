@@ -9,12 +9,13 @@ use polyfs_schema::request::Seen;
 use polyfs_schema::vfs::{Call, LockOwner, Outcome, RenameMode, Reply};
 
 use super::calls::{Held, Mutation, Query};
-use super::names::Path;
+use super::names::{self, Path};
 use super::state::{Deferral, Miss, is_configured};
-use super::{files, names, ownership};
-use crate::content::cache::DEFERRED_QUEUE;
-use crate::content::context::ContentContext;
-use crate::content::{deferred_files, replies};
+use super::{files, ownership};
+use crate::content::calls::replies;
+use crate::content::state::cache::DEFERRED_QUEUE;
+use crate::content::state::context::ContentContext;
+use crate::content::state::deferred_files;
 use crate::diagnosis::IoCause;
 use crate::interrupts::Abandoned;
 use crate::port::{CallId, Output, WRITE_BACK, syncs_mount};

@@ -12,7 +12,7 @@ use polyfs_schema::stored::Stored as _;
 
 use super::driver;
 use super::state::Deferral;
-use crate::content::context::ContentContext;
+use crate::content::state::context::ContentContext;
 
 /// Each rescuer's sequence numbers start this many bits up, above all that its predecessors can have used.
 const SEQUENCE_BITS: u32 = 40;

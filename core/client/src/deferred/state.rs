@@ -17,7 +17,7 @@ use super::inodes::Inodes;
 use super::lease_credits::LeaseCredits;
 use super::leases::Leases;
 use super::queue::Queue;
-use crate::content::context::ContentContext;
+use crate::content::state::context::ContentContext;
 use crate::env::Env;
 use crate::port::CallId;
 

@@ -19,7 +19,7 @@ use polyfs_schema::volume::Setting;
 
 use super::fencing;
 use crate::calls::{completion, dispatch, runner};
-use crate::content::fenced_files;
+use crate::content::state::fenced_files;
 use crate::parts::Parts;
 use crate::programs::facts::nanos_of;
 use crate::programs::state::{Check, Effect, Probe};

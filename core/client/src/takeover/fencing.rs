@@ -12,7 +12,8 @@ use polyfs_schema::volume::Setting;
 
 use super::tracking;
 use crate::calls::{completion, locking, runner};
-use crate::content::{fenced_files, replies, withdraw};
+use crate::content::calls::{replies, withdraw};
+use crate::content::state::fenced_files;
 use crate::deferred::driver;
 use crate::diagnosis::IoCause;
 use crate::notices::LossCause;

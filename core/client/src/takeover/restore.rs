@@ -8,7 +8,7 @@ use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::vfs::LockKind;
 
 use super::{check, tracking};
-use crate::content::fenced_files;
+use crate::content::state::fenced_files;
 use crate::parts::Parts;
 use crate::programs::facts::{nanos_of, time_of};
 use crate::programs::{Fact, FenceCause, Host, ProgramId};

@@ -8,7 +8,8 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
 use crate::calls::sharing;
-use crate::content::{fenced_files, replies};
+use crate::content::calls::replies;
+use crate::content::state::fenced_files;
 use crate::diagnosis::IoCause;
 use crate::parts::Parts;
 use crate::port::{CallId, Output, syncs_mount};
