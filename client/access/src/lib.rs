@@ -5,6 +5,7 @@
 
 mod access;
 pub mod diagnosis;
+pub mod erasure;
 pub mod feed;
 pub mod fsck;
 pub mod hosts;
@@ -17,8 +18,6 @@ pub mod placement;
 pub mod rollback;
 pub mod scrub;
 pub mod security;
-pub mod shard;
-pub mod shard_health;
 pub mod snapshot;
 pub mod status;
 pub mod tasks;

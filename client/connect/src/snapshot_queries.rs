@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire::Reply;
 use polyfs_runtime_tokio::TokioRuntime;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_erasure::{LayoutCache, LayoutKey, Outages, ReadError};
 use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;

@@ -14,6 +14,7 @@ extern crate std;
 
 pub mod controller;
 mod domains;
+pub mod erasure;
 pub mod events;
 mod goals;
 pub mod heartbeat_deltas;
@@ -27,7 +28,6 @@ pub mod session_ends;
 pub mod session_owners;
 pub mod sessions;
 pub mod settings;
-pub mod shards;
 pub mod snapshot;
 pub mod space;
 pub mod state;

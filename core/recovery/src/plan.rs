@@ -12,11 +12,11 @@ use core::cmp::Reverse;
 use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState, Replica};
+use polyfs_region::erasure::sealed;
 use polyfs_region::offline::{
     self, DataSurvivor, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts, ShardList,
     SurvivingShards,
 };
-use polyfs_region::sealed;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};

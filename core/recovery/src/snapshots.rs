@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use polyfs_master::snapshot::SnapshotCatalog;
-use polyfs_region::era;
+use polyfs_region::snapshot::era;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::snapshot::{

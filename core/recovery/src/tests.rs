@@ -145,7 +145,7 @@ fn the_id_of_a_purged_volume_with_eras_is_not_reused() {
     let descriptor = summary.region.as_mut().unwrap();
     descriptor.space = Space::Meta;
     region::bootstrap(&mut state, descriptor, None).unwrap();
-    region::era::raise(&mut state, VolumeEra { volume, era }).unwrap();
+    region::snapshot::era::raise(&mut state, VolumeEra { volume, era }).unwrap();
     *extract = Extract::of(&state).unwrap();
     let master = MasterState::from_pieces(plan(&[only], ROOT).unwrap().0.master).unwrap();
     assert_eq!(master.header.last_volume, volume);

@@ -23,12 +23,12 @@ use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
 use super::clock::{self, EntryContext};
 use super::plan::{Plan, plan};
-use super::record;
-use super::session::Status;
+use super::session::{self, Status};
+use super::snapshot::old_records;
 use super::volume::lifecycle;
 use super::{
     acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, invalidation,
-    lazy_ends, lock, old, open_tail, orphan, reservation, session, slot, temporary, txn, xattr,
+    lazy_ends, lock, open_tail, orphan, record, reservation, slot, temporary, txn, xattr,
 };
 use crate::legacy::Rule;
 
@@ -57,9 +57,9 @@ pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<A
     }
     let execute = |state: &mut dyn Kv| execute(state, descriptor.places, command, payload);
     match descriptor.space {
-        Space::Meta => {
-            feed::capture::logged(state, command, |state| old::preserving(state, execute))
-        }
+        Space::Meta => feed::capture::logged(state, command, |state| {
+            old_records::preserving(state, execute)
+        }),
         Space::Data => execute(state),
     }
 }
@@ -98,11 +98,11 @@ fn execute(
         CommandBody::Meta(MetaOp::Volume(VolumeOp {
             action: VolumeAction::RaiseEra(to),
             ..
-        })) => old::apply_raise(state, *to),
+        })) => old_records::apply_raise(state, *to),
         CommandBody::Meta(MetaOp::Volume(VolumeOp {
             action: VolumeAction::SweepOld(lists, cursor),
             ..
-        })) => old::apply_sweep(state, lists, cursor),
+        })) => old_records::apply_sweep(state, lists, cursor),
         CommandBody::Meta(op) => meta(state, places, command, op),
         // A late duplicate of a write must not undo later writes (P6).
         CommandBody::Data(op) => once(state, command, |state| {

@@ -21,8 +21,10 @@ use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 
-use super::sealed::changes::{Admission, Fill};
-use super::{clock, era, lost, old_pages, open_tail, record, sealed, tail_clears};
+use super::erasure::sealed;
+use super::erasure::sealed::changes::{Admission, Fill};
+use super::snapshot::{era, old_pages};
+use super::{clock, lost, open_tail, record, tail_clears};
 
 /// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
 /// batch size.

@@ -14,7 +14,8 @@ use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 use polyfs_schema::stored::Stored;
 
-use super::{era, record};
+use super::record;
+use super::snapshot::era;
 
 /// Records the chunks in these runs as garbage.
 pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {

@@ -21,7 +21,8 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::change_number;
 
 pub(crate) use self::missed::MissedRanges;
-use super::{era, sealed};
+use super::erasure::sealed;
+use super::snapshot::era;
 use crate::legacy::Rule;
 
 /// The change numbers of placeholders. Each recovery takes the next one.

@@ -12,7 +12,7 @@ use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
 use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 
-use super::old_pages::{OldChunk, PageMask};
+use super::snapshot::old_pages::{OldChunk, PageMask};
 use super::split::ChildRegion;
 
 /// State in memory. Equality compares the contents.

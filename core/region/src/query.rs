@@ -21,8 +21,8 @@ use polyfs_schema::request::{
 use polyfs_schema::txn::TxnId;
 use polyfs_schema::vfs::DirEntry;
 
-use super::record;
-use super::{acl, content, data, entry, inode, intent, lock, lost, orphan, runs, sealed, xattr};
+use super::erasure::sealed;
+use super::{acl, content, data, entry, inode, intent, lock, lost, orphan, record, runs, xattr};
 
 pub use super::data_result::DataFound;
 
@@ -421,7 +421,7 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
         DataQuery::Erasure(query) => sealed::reads::query(state, query),
         DataQuery::TailEnd { chunk, fence } => tail_end(state, chunk, *fence),
         DataQuery::VerifyOld { after } => {
-            let states = super::old_pages::verify(state, after.as_ref())?;
+            let states = super::snapshot::old_pages::verify(state, after.as_ref())?;
             Ok(DataFound::Reply(
                 DataReply::VerifiedOld(states),
                 Bytes::new(),

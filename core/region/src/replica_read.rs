@@ -13,7 +13,8 @@ use polyfs_schema::snapshot::VolumeEra;
 
 use super::authorize::{self, Verdict};
 use super::query::{self, DataFound};
-use super::{era, old_pages, record};
+use super::record;
+use super::snapshot::{era, old_pages};
 
 /// The response that goes with the data.
 pub const SERVED: Answer = Answer::Data(Ok(DataReply::Done));

@@ -16,7 +16,8 @@ use polyfs_schema::snapshot::{Era, OldRecord, RegionEra};
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::volume::space::Owner;
 
-use crate::{inode_usage, old};
+use crate::inode_usage;
+use crate::snapshot::old_records;
 
 /// A volume's spans grow with the square of its snapshots. Above this many, it keeps three for each snapshot.
 const EXACT_SPANS_MAX: usize = 128;
@@ -136,7 +137,7 @@ impl SpaceCounter {
                 None => Owner::Files(chunk.volume()),
             };
             self.add(owner, block.layout?.length.into());
-        } else if old::is_old(key) {
+        } else if old_records::is_old(key) {
             let (stem, era) = key.split_last_chunk()?;
             let era = Era(u64::from_be_bytes(*era));
             let previous = core::mem::replace(&mut self.old_record, (stem.to_vec(), era));

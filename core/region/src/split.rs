@@ -84,7 +84,11 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     for (places, birth) in children.into_iter().rev() {
         let (start, end) = (before.places.start, places.end);
         entry::split_fragments(state, Places { start, end }, Place(places.start))?;
-        super::old::split_fragments(state, Places { start, end }, Place(places.start))?;
+        super::snapshot::old_records::split_fragments(
+            state,
+            Places { start, end },
+            Place(places.start),
+        )?;
         if planted!("split_loses_key") {
             let (from, to) = key::kind_in(Kind::Entry, places);
             for (key, _) in state.scan(&from, &to, 1)? {
@@ -124,7 +128,7 @@ pub fn detach(state: &dyn KvRead, pieces: &[Places]) -> Result<Vec<Vec<Pair>>, K
     for piece in pieces.iter().rev().filter(|it| it.start > start) {
         let (rest, at) = (Places { start, ..*piece }, Place(piece.start));
         entry::split_fragments(&mut divided, rest, at)?;
-        super::old::split_fragments(&mut divided, rest, at)?;
+        super::snapshot::old_records::split_fragments(&mut divided, rest, at)?;
     }
     let (fragments, mut all) = (divided.into_edits(), Vec::new());
     for &places in pieces {

@@ -19,7 +19,8 @@ use polyfs_schema::stale::{AppliedPosition, ExpectedChunk, FoundChunk, StaleQuer
 use polyfs_schema::time::Timestamp;
 
 use crate::query::{self, DataFound, Miss};
-use crate::{blocks, data, era, inode, lost, old_pages, tail_clears};
+use crate::snapshot::{era, old_pages};
+use crate::{blocks, data, inode, lost, tail_clears};
 
 const LACKING: StaleReply = StaleReply::Failed(FsError::Io);
 

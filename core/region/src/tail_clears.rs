@@ -16,7 +16,8 @@ use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 
-use super::{era, record, runs};
+use super::snapshot::era;
+use super::{record, runs};
 
 const RECORD_NAME: &str = "tail clears";
 const RECORD_VERSION: u8 = 1;

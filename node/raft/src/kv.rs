@@ -7,7 +7,7 @@ use std::cell::{RefCell, RefMut};
 use bytes::Bytes;
 use polyfs_region::inode_usage;
 use polyfs_region::legacy::Rule;
-use polyfs_region::old_pages::{OldChunk, PageMask};
+use polyfs_region::snapshot::old_pages::{OldChunk, PageMask};
 use polyfs_replication::catch_up;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};

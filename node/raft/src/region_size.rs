@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_region::sealed;
+use polyfs_region::erasure::sealed;
 use polyfs_region::space::SpaceCounter;
 use polyfs_region::split_points::PlaceLoads;
 use polyfs_schema::limits::PAGE_BYTES;

@@ -69,6 +69,6 @@ fn quorums<R: Runtime>(master: &MasterLeader<R>) -> Option<BTreeSet<Quorum>> {
     let state = master.state()?;
     let mut all =
         master.with_term(|term_state, now| term_state.controller.quorums(now.mono, &state))?;
-    all.extend(crate::master::shards::quorums(master)?);
+    all.extend(crate::master::erasure::quorums(master)?);
     Some(all)
 }

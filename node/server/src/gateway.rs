@@ -23,11 +23,11 @@ use polyfs_schema::shard::ShardError;
 use polyfs_schema::snapshot::VolumeEra;
 
 use crate::context::Context;
+use crate::erasure::shards::service::ShardService;
 use crate::groups::Groups;
 use crate::master::Master;
 use crate::master_client::MasterClient;
 use crate::node_metrics::NodeMetrics;
-use crate::shard::service::ShardService;
 use crate::token_eras::{EraUse, TokenEras, Verdict};
 
 /// A call from a token's connection.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_master::controller::Directive;
 use polyfs_net::conn::Answerer;
 use polyfs_net::links::Links;
@@ -32,6 +32,8 @@ pub use polyfs_schema::scrub::ScrubStatus;
 use polyfs_store::wal::Pressure;
 
 use crate::context::Context;
+use crate::erasure::health::SealExchange;
+use crate::erasure::shards::ShardStore;
 pub use crate::error::NodeError;
 use crate::group::Group;
 use crate::local_node::WeakNode;
@@ -42,8 +44,6 @@ pub use crate::replicas::lifecycle::Machines;
 use crate::replicas::shutdown;
 use crate::router::Router;
 use crate::server::Server;
-use crate::shard::ShardStore;
-use crate::shard_health::SealExchange;
 pub use crate::status::{NodeStatus, ReplicaStatus};
 
 /// A running node. Cheap to clone.

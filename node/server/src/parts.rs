@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::Reply;
@@ -18,6 +18,9 @@ use polyfs_store::wal::Watermark;
 
 use crate::context::Context;
 use crate::erasure::context::ErasureContext;
+use crate::erasure::health::{SealExchange, ShardReporter};
+use crate::erasure::shards::ShardStore;
+use crate::erasure::shards::service::ShardService;
 use crate::error::NodeError;
 use crate::gateway::Gateway;
 use crate::group::GroupServices;
@@ -34,7 +37,6 @@ use crate::peers::PeerStore;
 use crate::quotas::Quotas;
 use crate::replicas::checkpoints::Checkpointer;
 use crate::replicas::coalesced_heartbeats::CoalescedHeartbeats;
-use crate::replicas::database_check;
 use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
@@ -47,14 +49,11 @@ use crate::replicas::marks::ReplicaMarks;
 use crate::replicas::remnant_gc::RemnantGc;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::scrub::Scrubber;
-use crate::replicas::shutdown;
 use crate::replicas::splits::Splits;
 use crate::replicas::startup::Startup;
+use crate::replicas::{database_check, shutdown};
 use crate::rollback::Monitor;
 use crate::router::Router;
-use crate::shard::ShardStore;
-use crate::shard::service::ShardService;
-use crate::shard_health::{SealExchange, ShardReporter};
 use crate::usage_reporter::UsageReporter;
 use crate::write_counts::WriteCounts;
 
@@ -262,7 +261,9 @@ impl<R: Runtime> Parts<R> {
             router,
             seal_exchange,
         )));
-        context.spawn(crate::shard::collector::run(Arc::clone(&self.shards)));
+        context.spawn(crate::erasure::shards::collector::run(Arc::clone(
+            &self.shards,
+        )));
         context.spawn(Arc::clone(&self.pulses).run());
         context.spawn(UsageReporter::new(context, groups, master_client, quotas).run());
         context.spawn(Arc::clone(&self.write_counts).report(

@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use futures::future::{join_all, select_all};
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_collections::SortedMap;
 use polyfs_erasure::ReadError;
 use polyfs_master::operator;

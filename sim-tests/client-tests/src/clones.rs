@@ -72,7 +72,7 @@ fn snapshot(cluster: &mut Cluster, volume: VolumeId) -> VolumeEra {
     };
     for space in [Space::Meta, Space::Data] {
         for state in cluster.states(space) {
-            region::era::raise(state, id.next()).unwrap();
+            region::snapshot::era::raise(state, id.next()).unwrap();
         }
     }
     id

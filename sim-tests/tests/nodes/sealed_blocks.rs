@@ -8,7 +8,7 @@ use polyfs_access::volume::{clones, erasure};
 use polyfs_client::ClientConfig;
 use polyfs_driver as client;
 use polyfs_master::entry::Entry;
-use polyfs_region::sealed;
+use polyfs_region::erasure::sealed;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;

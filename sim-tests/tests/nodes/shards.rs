@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_access::volume;
 use polyfs_model::calls;
 use polyfs_net::find::Finder;
-use polyfs_region::sealed;
+use polyfs_region::erasure::sealed;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
 use polyfs_schema::error::FsError;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::erasure::health;
 use polyfs_access::volume::{self, clones, erasure};
-use polyfs_access::{Access, shard_health};
 use polyfs_client::ClientConfig;
 use polyfs_client::stale::Staleness;
 use polyfs_driver::{StaleVolume, open_stale};
@@ -427,7 +428,7 @@ fn borrowed_and_sealed_chunks_need_enough_shards() {
             .await
             .unwrap();
         let sealed = async {
-            while shard_health::status(&access)
+            while health::status(&access)
                 .await
                 .is_none_or(|it| it.blocks == 0)
             {

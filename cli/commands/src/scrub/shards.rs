@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_connect::checks;
 use polyfs_region::audit::Finding;
 use polyfs_schema::ids::NodeId;

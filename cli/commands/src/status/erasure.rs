@@ -1,6 +1,6 @@
 //! The sealed blocks in `polyfs status`.
 
-use polyfs_access::shard_health;
+use polyfs_access::erasure::health;
 use polyfs_access::status::ClusterView;
 use polyfs_cli_support::format::bytes;
 use polyfs_schema::ids::NodeId;
@@ -16,7 +16,7 @@ pub(crate) struct SealedBlocks(Option<ErasureStatus>);
 impl SealedBlocks {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            ClusterView::Cluster(_) => Self(shard_health::status(access).await),
+            ClusterView::Cluster(_) => Self(health::status(access).await),
             ClusterView::Headless(_) => Self(None),
         }
     }

@@ -17,7 +17,7 @@ use polyfs_schema::request::{ChunkName, ChunkState};
 use super::reader::Reader;
 use super::{FsckError, Progress, ROUNDS, Report};
 use crate::Access;
-use crate::shard::ShardClient;
+use crate::erasure::shards::ShardClient;
 use crate::status::{ClusterView, look};
 use crate::volume::erasure;
 

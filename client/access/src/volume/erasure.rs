@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_master::shards::NODES_MIN;
+use polyfs_master::erasure::NODES_MIN;
 use polyfs_master::status::NodeState;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_client::stale::{Sources, Staleness};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin;

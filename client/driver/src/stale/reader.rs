@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_access::Access;
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_client::stale::{Sources, commit_bound, has_writes, is_content, may_have_gap};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};

@@ -1,6 +1,6 @@
 //! The master's side of volume snapshots (P13): their catalog, how one is taken, and how its space is reclaimed.
 //!
-//! The regions' side is in `polyfs_region::era` and `polyfs_region::old`.
+//! The regions' side is in `polyfs_region::snapshot::era` and `polyfs_region::snapshot::old_records`.
 
 mod catalog;
 mod cut;

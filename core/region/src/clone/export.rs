@@ -19,7 +19,7 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::stored::Stored as _;
 
 use super::bases;
-use crate::old::SnapshotView;
+use crate::snapshot::old_records::SnapshotView;
 use crate::{entry, inode, runs, xattr};
 
 /// The most entries in a page, which becomes one log entry.

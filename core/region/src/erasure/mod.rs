@@ -1,8 +1,9 @@
-//! The rules for placing and repairing the shards of sealed blocks. See docs/design/erasure.md.
+//! Sealed blocks: their replicated state, and the rules for placing and repairing their shards. See docs/design/erasure.md.
 
 mod repair;
 mod roster;
 mod schedule;
+pub mod sealed;
 mod survey;
 #[cfg(test)]
 mod upkeep_tests;

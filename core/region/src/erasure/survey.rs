@@ -13,7 +13,8 @@ use polyfs_schema::time::Timestamp;
 
 use super::repair::{Remedy, RepairRules, Urgency};
 use super::roster::{Placement, Roster, mix};
-use crate::{self as region, sealed};
+use crate as region;
+use crate::erasure::sealed;
 
 /// The records in memory at a time.
 const PAGE_RECORDS: usize = 1024;

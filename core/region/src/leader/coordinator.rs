@@ -36,9 +36,8 @@ use super::port::Asker;
 use super::transaction::{Stage, Txn, is_lock, is_overdue, prevailing, walks};
 use super::view_grants;
 use crate::plan::refusal;
-use crate::txn as records;
-use crate::volume_boundary;
-use crate::{era, invalidation};
+use crate::snapshot::era;
+use crate::{invalidation, txn as records, volume_boundary};
 
 /// After this many conflicts the client is told to retry.
 const ATTEMPTS_MAX: u32 = 8;

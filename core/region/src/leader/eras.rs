@@ -18,7 +18,7 @@ use polyfs_schema::volume::{VolumeAction, VolumeOp};
 use super::env::Env;
 use super::pending::{Incoming, Job};
 use super::port::Asker;
-use crate::era;
+use crate::snapshot::era;
 
 /// The time between checks while transactions block a raise.
 const RECHECK: Duration = Duration::from_millis(5);

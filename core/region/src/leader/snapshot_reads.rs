@@ -19,10 +19,11 @@ use polyfs_schema::snapshot::VolumeEra;
 use super::leases::context::LeaseContext;
 use super::port::Asker;
 use super::{prefetch, queries, view_grants};
-use crate::old::SnapshotView;
 use crate::query::{self, DataFound, Miss};
+use crate::snapshot::old_records::SnapshotView;
+use crate::snapshot::{changed_pages, era, old_pages};
 use crate::volume_boundary::volume_of;
-use crate::{changed_pages, era, old_pages, xattr};
+use crate::xattr;
 
 /// Responds to `body`. The region's era is later than the snapshot's.
 pub(super) fn respond(

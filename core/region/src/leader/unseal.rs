@@ -18,7 +18,8 @@ use polyfs_schema::request::{
 use super::env::Env;
 use super::pending::{Incoming, Job};
 use super::port::Asker;
-use crate::{data, lost, sealed, slot};
+use crate::erasure::sealed;
+use crate::{data, lost, slot};
 
 /// Each unseal holds up to a chunk in memory. Writes that need more are refused as busy.
 pub(super) const UNSEALS_MAX: usize = 32;

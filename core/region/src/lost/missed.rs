@@ -13,7 +13,7 @@ use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 
 use super::{CHUNK_END, RANGES_MAX, is_placeholder, key_of};
-use crate::era;
+use crate::snapshot::era;
 
 const RECORD_NAME: &str = "missed ranges";
 const RECORD_VERSION: u8 = 1;

@@ -14,8 +14,9 @@ use polyfs_schema::time::Timestamp;
 use super::*;
 use crate::data_result::DataFound;
 use crate::mem::MemKv;
+use crate::snapshot::old_pages;
 use crate::world::empty_region;
-use crate::{data, old_pages, query};
+use crate::{data, query};
 
 const CHUNK: ChunkName = ChunkName {
     ino: Ino(7),

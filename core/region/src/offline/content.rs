@@ -18,8 +18,10 @@ use polyfs_schema::volume::{change_number, chunk_version};
 use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, chunk_in, has_chunk, held, ino_in, number_in};
 use crate::data::{self, Chunk};
+use crate::erasure::sealed;
 use crate::legacy::Rule;
-use crate::{garbage, inode, lost, old_pages, record, runs, sealed};
+use crate::snapshot::old_pages;
+use crate::{garbage, inode, lost, record, runs};
 
 /// The files that a recovery damages.
 #[derive(Default)]

@@ -12,7 +12,8 @@ use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::request::ChunkName;
 
 use super::{Extract, Scan, chunk_in, ino_in};
-use crate::{content, runs, sealed};
+use crate::erasure::sealed;
+use crate::{content, runs};
 
 pub(super) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == polyfs_schema::limits::PAGE_BYTES);

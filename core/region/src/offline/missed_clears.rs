@@ -17,8 +17,9 @@ use super::missed_writes::mark_lost;
 use super::repair::{Draft, at};
 use super::{Patch, Scan, chunk_in, has_chunk};
 use crate::lost::{self, CHUNK_END};
+use crate::snapshot::old_records;
 use crate::tail_clears::{self, Clear};
-use crate::{blocks, inode, old, runs};
+use crate::{blocks, inode, runs};
 
 /// The clears of one chunk's truncated tails, as its file's region knows them.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +32,7 @@ impl TailClears {
     /// If the state cannot be accessed or is corrupt.
     pub fn of(home: &dyn KvRead, chunk: &ChunkName) -> Result<Self, KvError> {
         let (key, mut clears) = (key::tail_clears(chunk.ino, chunk.number), Vec::new());
-        for value in old::earlier_values(home, &key)?
+        for value in old_records::earlier_values(home, &key)?
             .into_iter()
             .chain(home.get(&key)?)
         {

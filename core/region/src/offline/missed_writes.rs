@@ -20,10 +20,10 @@ use polyfs_schema::time::Timestamp;
 use super::held::{self, PAGE};
 use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, decode, has_chunk, ino_in, last_entry_time};
+use crate::erasure::sealed::changes::{Fill, before_write};
 use crate::inode::Inode;
 use crate::legacy::Rule;
 use crate::lost::{self, MissedRanges};
-use crate::sealed::changes::{Fill, before_write};
 use crate::{blocks, clock, data, open_tail, runs};
 
 /// A mount's clock may be this far ahead of a leader's.

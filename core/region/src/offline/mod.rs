@@ -175,7 +175,7 @@ pub fn finish_transactions(
     for (_, value) in all(state, Kind::Intent, places)? {
         let id = decode::<intent::Intent>(&value)?.txn;
         let decision = decided.get(&id).copied().unwrap_or(Decision::Abort);
-        super::old::preserving(state, |state| {
+        super::snapshot::old_records::preserving(state, |state| {
             txn::finish(state, places, &id, decision, places)
         })?;
     }

@@ -24,10 +24,11 @@ use super::missed_writes::{self, DataSurvivor};
 use super::{
     Edits, Extract, Patch, Scan, chunk_in, content, decode, missed_clears, namespace, unwritten,
 };
+use crate::snapshot::{era, old_records};
 use crate::spill::Scratch;
 use crate::{
-    bootstrap, data, entry, era, fences, garbage, inode, lost, old, open_tail, record, runs,
-    session, tail_clears,
+    bootstrap, data, entry, fences, garbage, inode, lost, open_tail, record, runs, session,
+    tail_clears,
 };
 
 /// A client chooses the serials of tail clears. No inode reaches this change number, and it is far below those of placeholders.
@@ -69,7 +70,7 @@ impl<'a> Draft<'a> {
     fn preserve_since(&mut self, earlier: Edits) -> Result<(), KvError> {
         let mut later = core::mem::replace(&mut self.state.edits, earlier);
         later.retain(|key, value| self.state.edits.get(key) != Some(&*value));
-        old::preserving(&mut self.state, |state| {
+        old_records::preserving(&mut self.state, |state| {
             later.iter().try_for_each(|(key, value)| match value {
                 Some(value) => state.put(key, value),
                 None => state.delete(key),
@@ -207,7 +208,7 @@ pub fn repair_spilling(
     for Draft { state, .. } in meta.iter_mut() {
         // This frees only unlinked inodes. A report has their content only if the region has an era record.
         for id in session::alive(state)? {
-            old::preserving(state, |state| session::end(state, id, false))?;
+            old_records::preserving(state, |state| session::end(state, id, false))?;
         }
         for (&volume, known) in &context.eras {
             let era = known.era;
@@ -240,7 +241,7 @@ fn split_fragments(state: &mut Patch<'_>, kept: Places) -> Result<(), KvError> {
     for (at, end) in [(kept.end, end), (kept.start, kept.end)] {
         if start < at && at < end {
             entry::split_fragments(state, Places { start, end }, Place(at))?;
-            old::split_fragments(state, Places { start, end }, Place(at))?;
+            old_records::split_fragments(state, Places { start, end }, Place(at))?;
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::place::Places;
 use polyfs_schema::records::key::{self, Kind};
 
-use crate::old;
+use crate::snapshot::old_records;
 
 const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
@@ -28,7 +28,7 @@ impl Scan {
     /// Starts at the first version that snapshots keep of such records.
     pub(super) fn of_old(kind: Kind, places: Places) -> Self {
         let (from, to) = key::kind_in(kind, places);
-        Self::between((old::bound(&from), old::bound(&to)))
+        Self::between((old_records::bound(&from), old_records::bound(&to)))
     }
 
     fn between((from, to): (Vec<u8>, Vec<u8>)) -> Self {

@@ -246,8 +246,8 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::erasure::sealed;
     use crate::offline::Extract;
-    use crate::sealed;
     use polyfs_schema::command::Descriptor;
     use polyfs_schema::erasure::AttemptId;
     use polyfs_schema::ids::Epoch;

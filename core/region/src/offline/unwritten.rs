@@ -18,7 +18,8 @@ use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Scan, decode, ino_in};
 use crate::legacy::Rule;
 use crate::lost::MissedRanges;
-use crate::{era, old, record, runs};
+use crate::snapshot::{era, old_records};
+use crate::{record, runs};
 
 /// Marks the unwritten chunks of all chunk maps and origins, live or old.
 pub(super) fn mark(
@@ -62,7 +63,7 @@ fn for_each_version(draft: &Draft<'_>, kind: Kind, visit: &mut Visitor<'_>) -> R
     }
     let mut scan = Scan::of_old(kind, draft.region.places);
     while let Some(pair) = scan.next(&draft.state)? {
-        if let Some((key, value)) = old::saved_record(&pair)? {
+        if let Some((key, value)) = old_records::saved_record(&pair)? {
             visit(&key, &value)?;
         }
     }

@@ -12,8 +12,9 @@ use polyfs_schema::request::{ChunkName, ChunkRead, DataQuery, DataReply};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use super::{Chunks, PAGE, PAGES, SPAN, World};
+use crate::erasure::sealed;
 use crate::query::{self, DataFound};
-use crate::{changed_pages, old_pages, sealed};
+use crate::snapshot::{changed_pages, old_pages};
 
 /// Which pages a query for changes must report.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -21,8 +21,10 @@ use polyfs_schema::time::Timestamp;
 
 pub(crate) use self::checks::Reported;
 pub(crate) use self::seals::{Entry, layout};
+use crate::erasure::sealed;
 use crate::mem::MemKv;
-use crate::{self as region, era, garbage, old_pages, sealed, split};
+use crate::snapshot::{era, old_pages};
+use crate::{self as region, garbage, split};
 
 pub(crate) const PAGE: u32 = 4096;
 /// The part of each chunk that the model covers.

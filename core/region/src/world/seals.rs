@@ -12,8 +12,8 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{Answer, ChunkName, DataOp, DataQuery, DataReply};
 
 use super::World;
+use crate::erasure::sealed;
 use crate::query::{self, DataFound};
-use crate::sealed;
 
 /// A log entry and its payload.
 pub(crate) type Entry = (ErasureOp, Bytes);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use polyfs_net::runtime::Runtime;
 
 use crate::context::Context;
+use crate::erasure::health::SealExchange;
 use crate::groups::Groups;
 use crate::router::Router;
-use crate::shard_health::SealExchange;
 
 /// Shared by the scheduler and its regions.
 pub(crate) struct ErasureContext<R: Runtime> {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_region::erasure::sealed;
 use polyfs_region::erasure::{Outcome, Placement, Task};
-use polyfs_region::sealed;
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply, Layout, Replacement, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkName;

@@ -22,14 +22,14 @@ use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Now;
 use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
 
-use super::shards;
+use super::erasure;
 use super::term_state::POLL_INTERVAL;
 use crate::context::Context;
+use crate::erasure::health::ShardReporter;
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
 use crate::rollback::Monitor;
-use crate::shard_health::ShardReporter;
 
 /// How often the controller is polled while a new cluster gets its first replicas.
 const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -123,7 +123,7 @@ impl<R: Runtime> ControllerDriver<R> {
             self.leader
                 .with_term(|it, now| survey(&it.controller, &it.mounts, now))?
         };
-        shards::annotate(&self.leader, self.rollback.annotate(status))
+        erasure::annotate(&self.leader, self.rollback.annotate(status))
     }
 
     /// Executes or refuses an admin command. Also returns `None` while this master is too new to decide.
@@ -135,7 +135,7 @@ impl<R: Runtime> ControllerDriver<R> {
                 let can_judge = controller.can_judge(now.mono, &state);
                 can_judge.then(|| controller.check_command(now.mono, &state, order))
             })??;
-        let mut risks = shards::risks(&self.leader, order)?;
+        let mut risks = erasure::risks(&self.leader, order)?;
         if matches!(order, Order::Remove { force: false, .. }) && !risks.is_empty() {
             match decision {
                 Ok(_) => risks.push(RefusalReason::ForceRequired),
@@ -169,7 +169,7 @@ impl<R: Runtime> ControllerDriver<R> {
             };
             self.start_pass();
             is_forming = self.leader.with_term(|it, _| it.controller.is_forming()) == Some(true);
-            shards::poll(&self.leader, &self.shard_reporter);
+            erasure::poll(&self.leader, &self.shard_reporter);
             let mut directives: SortedMap<NodeId, Vec<Directive>> = SortedMap::new();
             let mut entries = Vec::new();
             for output in outputs {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use polyfs_master::controller::Controller;
+use polyfs_master::erasure::ShardLedger;
 use polyfs_master::mirrors::MirrorLocks;
 use polyfs_master::mount_reports::MountReports;
 use polyfs_master::peers::PeerIndex;
 use polyfs_master::session_ends::EndTracker;
-use polyfs_master::shards::ShardLedger;
 use polyfs_master::state::MasterState;
 use polyfs_master::status::is_low_on_space;
 use polyfs_schema::time::{Instant, Now};

@@ -150,7 +150,7 @@ async fn execute<R: Runtime>(
                 .unwrap_or_default(),
         )),
         VolumeRequest::ErasureStatus => {
-            super::shards::status(master).map(VolumeReply::ErasureStatus)
+            super::erasure::status(master).map(VolumeReply::ErasureStatus)
         }
         VolumeRequest::Clones => Some(VolumeReply::Clones(
             master.state()?.catalog.clones().clone(),

@@ -12,7 +12,7 @@ use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Disk;
 
 use super::{Image, OfflineError};
-use crate::shard::table;
+use crate::erasure::shards::table;
 
 /// A node has one shard of a chunk, and a few more while they await collection.
 const PER_CHUNK_MAX: usize = 16;

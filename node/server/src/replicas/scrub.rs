@@ -26,12 +26,12 @@ use polyfs_schema::time::{Instant, Timestamp};
 use polyfs_store::state::StoreError;
 
 use crate::context::Context;
+use crate::erasure::health::SealExchange;
+use crate::erasure::shards::ShardStore;
 use crate::error::NodeError;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
 use crate::replicas::marks::ReplicaMarks;
-use crate::shard::ShardStore;
-use crate::shard_health::SealExchange;
 
 /// The time from the end of one pass to the start of the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);

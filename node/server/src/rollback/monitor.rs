@@ -29,9 +29,9 @@ use polyfs_store::wal::Watermark;
 
 use super::{Alerts, Ledger, LogPosition};
 use crate::context::Context;
+use crate::erasure::health::SealExchange;
 use crate::error::NodeError;
 use crate::groups::Groups;
-use crate::shard_health::SealExchange;
 
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 /// The name of the record that stores [`RollbackMonitor::has_pending_rollback`] as one byte.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_client::port::Input;
 use polyfs_master::snapshot::OldSweep;
-use polyfs_region::old::{SnapshotView, is_old};
+use polyfs_region::snapshot::old_records::{SnapshotView, is_old};
 use polyfs_region::{self as region, audit};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
@@ -386,7 +386,7 @@ fn a_split_divides_the_old_fragments_of_a_removed_directory() {
         .unwrap();
     split(&mut cluster, Place::new(dir.bucket(), 128));
     assert_eq!(
-        region::era::of(&cluster.region(GroupId(3)).state, VOLUME)
+        region::snapshot::era::of(&cluster.region(GroupId(3)).state, VOLUME)
             .unwrap()
             .era,
         Era(2)

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use polyfs_region::{old_pages, sealed, volume_of};
+use polyfs_region::erasure::sealed;
+use polyfs_region::snapshot::old_pages;
+use polyfs_region::volume_of;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::place::Ino;

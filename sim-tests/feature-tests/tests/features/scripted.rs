@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::{Either, join, select};
-use polyfs_access::shard::ShardClient;
+use polyfs_access::erasure::shards::ShardClient;
 use polyfs_region::offline;
 use polyfs_runtime_sim::Survivors;
 use polyfs_schema::erasure::{AttemptId, Layout};

@@ -2,8 +2,9 @@
 
 use polyfs_region::audit::{self, Auditor};
 use polyfs_region::mem::MemKv;
-use polyfs_region::old::{self, SnapshotView};
-use polyfs_region::{descriptor, old_pages, volume_of};
+use polyfs_region::snapshot::old_pages;
+use polyfs_region::snapshot::old_records::{self, SnapshotView};
+use polyfs_region::{descriptor, volume_of};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::key::{self, Kind};
@@ -60,7 +61,7 @@ pub(super) fn residue(snapshots: &[VolumeEra], regions: &[MemKv]) -> Result<Vec<
         let record = region
             .pairs()
             .keys()
-            .find(|key| old::is_old(key) || key[0] == Kind::OldChunk as u8);
+            .find(|key| old_records::is_old(key) || key[0] == Kind::OldChunk as u8);
         let chunks = region.old_chunk_count();
         if record.is_some() || chunks > 0 {
             findings.push(format!(

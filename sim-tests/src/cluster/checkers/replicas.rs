@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_region::old_pages::OldChunk;
+use polyfs_region::snapshot::old_pages::OldChunk;
 use polyfs_runtime_sim::{SimRuntime, World};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{KvError, KvRead};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_region::sealed;
+use polyfs_region::erasure::sealed;
 use polyfs_schema::erasure::{Block, Layout};
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};

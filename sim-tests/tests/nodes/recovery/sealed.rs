@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use polyfs_access::Access;
+use polyfs_access::erasure::health;
+use polyfs_access::fsck;
 use polyfs_access::status::operate;
 use polyfs_access::volume::clones;
 use polyfs_access::volume::erasure::{self, ErasureError};
-use polyfs_access::{fsck, shard_health};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
@@ -34,7 +35,7 @@ fn content() -> Vec<u8> {
 async fn until(cluster: &Cluster, is_done: impl Fn(&ErasureStatus) -> bool) {
     let mut last = None;
     for _ in 0..180 {
-        last = shard_health::status(&access(cluster)).await;
+        last = health::status(&access(cluster)).await;
         if last
             .as_ref()
             .is_some_and(|it| it.unreported_regions == 0 && is_done(it))

@@ -15,8 +15,9 @@ use polyfs_schema::request::{Answer, ChunkName, ChunkState, DataOp, DataReply};
 use polyfs_schema::shard_health::{Holder, HolderState, RegionShards, SealPlan};
 use polyfs_schema::time::Now;
 
-use crate::erasure::{Outcome, Placement, Priority, Roster, Schedule, Surveyor, Task, shards_on};
-use crate::sealed;
+use crate::erasure::{
+    Outcome, Placement, Priority, Roster, Schedule, Surveyor, Task, sealed, shards_on,
+};
 use crate::world::{World, layout, name};
 
 const LENGTH: usize = 256 << 10;

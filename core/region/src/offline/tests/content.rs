@@ -6,8 +6,9 @@ use polyfs_schema::snapshot::{Era, RegionEra, SnapshotList, VolumeEra};
 use polyfs_schema::volume::chunk_version;
 
 use super::*;
-use crate::old::SnapshotView;
-use crate::{lost, old_pages};
+use crate::lost;
+use crate::snapshot::old_pages;
+use crate::snapshot::old_records::SnapshotView;
 
 const FILE: Ino = ino(1, 2);
 const DONE: Answer = Answer::Data(Ok(DataReply::Done));
@@ -226,7 +227,7 @@ fn the_loss_of_an_unwritten_chunk_is_recorded_until_its_snapshot_is_removed() {
         until: Era(1),
         kept: [].into(),
     };
-    crate::era::learn(&mut state, VolumeId::DEFAULT, &none).unwrap();
+    crate::snapshot::era::learn(&mut state, VolumeId::DEFAULT, &none).unwrap();
     old_pages::sweep(&mut state, Places::ALL, &[]).unwrap();
     assert_eq!(lost::is_affected(&state, &chunk), Ok(false));
 }

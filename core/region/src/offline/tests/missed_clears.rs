@@ -6,7 +6,8 @@ use polyfs_schema::request::{Answer, ContentEffects, ContentOp};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use super::*;
-use crate::{era, lost, old};
+use crate::lost;
+use crate::snapshot::{era, old_records};
 
 const FILE: Ino = ino(1, 2);
 const END: u32 = 1 << 20;
@@ -60,7 +61,7 @@ impl File {
             ..ContentEffects::default()
         };
         let fence = self.inode().fence;
-        let answer = old::preserving(&mut self.regions[0], |state| {
+        let answer = old_records::preserving(&mut self.regions[0], |state| {
             crate::content::change_with(state, cx, FILE, fence, op, Some(&effects))
         });
         assert!(matches!(answer, Ok(Answer::Meta(Ok(_)))), "{answer:?}");

@@ -10,8 +10,10 @@ use polyfs_schema::request::{ChunkRead, ChunkState, DataQuery, DataReply};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use super::*;
+use crate::erasure::sealed;
 use crate::query::{self, DataFound};
-use crate::{blocks, clock, era, lost, old_pages, open_tail, sealed, session};
+use crate::snapshot::{era, old_pages};
+use crate::{blocks, clock, lost, open_tail, session};
 
 const CHUNK: ChunkName = ChunkName {
     ino: ino(1, 2),

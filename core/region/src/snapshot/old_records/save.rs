@@ -14,8 +14,8 @@ use polyfs_schema::snapshot::OldRecord;
 use polyfs_schema::stored::Stored as _;
 
 use super::version;
-use crate::era::{self, RegionEra};
 use crate::observed::Observed;
+use crate::snapshot::era::{self, RegionEra};
 use crate::volume_boundary::volume_of;
 
 /// With this many era records, a region assumes that one has a snapshot rather than read them all for each entry.

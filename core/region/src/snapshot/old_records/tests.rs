@@ -18,7 +18,8 @@ use proptest::prelude::Strategy;
 
 use super::{SnapshotView, apply_sweep, is_old, preserving};
 use crate::mem::MemKv;
-use crate::{Root, bootstrap, era};
+use crate::snapshot::era;
+use crate::{Root, bootstrap};
 
 const ROOT: Ino = Ino(1);
 

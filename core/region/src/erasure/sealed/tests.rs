@@ -16,8 +16,8 @@ use polyfs_schema::request::{
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
+use crate::erasure::sealed;
 use crate::query::{self, DataFound};
-use crate::sealed;
 use crate::world::{DONE, Entry, PAGE, SPAN, World};
 
 /// The first chunk of a file.

@@ -11,8 +11,8 @@ use polyfs_schema::snapshot::{Era, SnapshotList, VolumeEra};
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::txn::{Step, TxnId};
 
-use super::record;
-use super::volume_boundary::volume_of;
+use crate::record;
+use crate::volume_boundary::volume_of;
 
 /// A volume's record; the default if the region has seen no era of it.
 ///
@@ -80,7 +80,7 @@ pub fn learn(state: &mut dyn Kv, volume: VolumeId, list: &SnapshotList) -> Resul
 }
 
 /// A transaction that must finish before the era rises, because all its steps belong to one era.
-pub(super) fn blocking(state: &dyn KvRead, to: VolumeEra) -> Result<Option<TxnId>, KvError> {
+pub(crate) fn blocking(state: &dyn KvRead, to: VolumeEra) -> Result<Option<TxnId>, KvError> {
     if of(state, to.volume)?.era >= to.era {
         return Ok(None);
     }
@@ -95,7 +95,7 @@ pub(super) fn blocking(state: &dyn KvRead, to: VolumeEra) -> Result<Option<TxnId
 }
 
 /// The era in which prepared steps take effect here; `None` for the first.
-pub(super) fn of_steps(state: &dyn KvRead, steps: &[Step]) -> Result<Option<VolumeEra>, KvError> {
+pub(crate) fn of_steps(state: &dyn KvRead, steps: &[Step]) -> Result<Option<VolumeEra>, KvError> {
     for step in steps {
         if let Some(volume) = volume_of_step(state, step)? {
             let era = of(state, volume)?.era;

@@ -14,7 +14,9 @@ use polyfs_schema::request::{ChunkName, DataReply, Refusal};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use crate::data_result::DataFound;
-use crate::{era, lost, old_pages, record, sealed};
+use crate::erasure::sealed;
+use crate::snapshot::{era, old_pages};
+use crate::{lost, record};
 
 /// The chunks that one query examines, because the leader does nothing else meanwhile.
 const CHUNKS_MAX: usize = 256;

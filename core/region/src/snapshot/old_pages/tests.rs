@@ -13,8 +13,8 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::changed_pages;
 use crate::mem::MemKv;
+use crate::snapshot::changed_pages;
 use crate::world::{PAGES, Reported, SPAN, World, name};
 
 const VOLUME: VolumeId = VolumeId::DEFAULT;

@@ -7,7 +7,7 @@ use polyfs_net::conn::{Answerer, Conn, Peer};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_region as region;
-use polyfs_region::sealed;
+use polyfs_region::erasure::sealed;
 use polyfs_schema::clone::CloneQuery;
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout, Ownership, ShardId};
 use polyfs_schema::ids::GroupId;
@@ -18,9 +18,9 @@ use polyfs_schema::security::Rights;
 use polyfs_schema::shard::{PROBE_SHARDS_MAX, ReleaseCount, ShardError, ShardReply, ShardRequest};
 
 use crate::context::Context;
+use crate::erasure::shards::ShardStore;
 use crate::groups::Groups;
 use crate::router::Router;
-use crate::shard::ShardStore;
 
 fn fail(answer: Answerer, error: ShardError) {
     answer(Reply::Shard(Err(error)), Bytes::new());

@@ -10,7 +10,8 @@ use polyfs_schema::request::{Answer, MetaReply, Space};
 use polyfs_schema::snapshot::{Era, SnapshotList, VolumeEra};
 
 use super::version::{self, Version};
-use crate::{era, old_pages, record};
+use crate::record;
+use crate::snapshot::{era, old_pages};
 
 /// The versions that one log entry examines. Other requests wait behind it.
 const BATCH: usize = 1024;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_master::shards::PLAN_LIFE;
+use polyfs_master::erasure::PLAN_LIFE;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::shard_health::{RegionShards, SealPlan, ShardReport};

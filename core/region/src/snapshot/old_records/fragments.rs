@@ -12,7 +12,8 @@ use polyfs_schema::stored::Stored as _;
 
 use super::version::{self, Version};
 use super::view::SnapshotView;
-use crate::{entry, era, record};
+use crate::snapshot::era;
+use crate::{entry, record};
 
 /// Does for every version what [`entry::split_fragments`] does for live fragments. Removed directories have only versions.
 pub(crate) fn split_fragments(

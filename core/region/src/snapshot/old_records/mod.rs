@@ -11,10 +11,10 @@ mod tests;
 mod version;
 mod view;
 
-pub(super) use self::fragments::split_fragments;
-pub(super) use self::save::preserving;
-pub(super) use self::sweep::{apply_raise, apply_sweep};
-pub(super) use self::version::{bound, earlier_values, saved_record};
+pub(crate) use self::fragments::split_fragments;
+pub(crate) use self::save::preserving;
+pub(crate) use self::sweep::{apply_raise, apply_sweep};
+pub(crate) use self::version::{bound, earlier_values, saved_record};
 
 pub use self::version::is_old;
 pub use self::view::SnapshotView;

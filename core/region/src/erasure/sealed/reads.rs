@@ -14,8 +14,8 @@ use polyfs_schema::snapshot::Era;
 
 use super::records;
 use crate::data_result::DataFound;
-use crate::old_pages::PageMask;
 use crate::record;
+use crate::snapshot::old_pages::PageMask;
 
 /// Blocks in one reply, which must fit a frame's header.
 const LISTED_MAX: u32 = 1024;

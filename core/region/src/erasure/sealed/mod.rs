@@ -4,9 +4,9 @@
 //! names the shards that it owns, and outlives the chunk while a snapshot reads it.
 
 mod audit;
-pub(super) mod changes;
-pub(super) mod entries;
-pub(super) mod reads;
+pub(crate) mod changes;
+pub(crate) mod entries;
+pub(crate) mod reads;
 mod records;
 mod scan;
 #[cfg(test)]

@@ -16,7 +16,7 @@ use polyfs_schema::time::Timestamp;
 
 use super::{entries, records};
 use crate::data::Chunk;
-use crate::old_pages::PageMask;
+use crate::snapshot::old_pages::PageMask;
 
 /// A chunk that stores less than 256 KiB stays replicated.
 const PAGES_MIN: usize = 64;

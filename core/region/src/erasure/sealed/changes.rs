@@ -11,7 +11,8 @@ use polyfs_schema::request::{ChunkName, DataOp};
 use polyfs_schema::snapshot::Era;
 
 use super::records;
-use crate::{data, era, old_pages};
+use crate::data;
+use crate::snapshot::{era, old_pages};
 
 /// Blocks that one log entry of a sweep examines.
 pub(super) const SWEEP_BATCH: usize = 1024;

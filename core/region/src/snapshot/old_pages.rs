@@ -23,10 +23,12 @@ use polyfs_schema::request::{ChunkName, ChunkRead, ChunkState, DataReply, Refusa
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::stored::Stored;
 
-use super::data_result::DataFound;
-use super::{data, era, lost, record, sealed};
+use super::era;
+use crate::data_result::DataFound;
+use crate::erasure::sealed;
+use crate::{data, lost, record};
 
-pub(super) const PAGE: u32 = 4096;
+pub(crate) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == PAGE_BYTES);
 
 /// Versions that one log entry sweeps, or one query verifies.
@@ -109,7 +111,7 @@ pub fn zeroing_allocates(
 }
 
 /// Saves what snapshots need of these byte ranges, which the caller must then overwrite.
-pub(super) fn before_write(
+pub(crate) fn before_write(
     state: &mut dyn Kv,
     chunk: &ChunkName,
     parts: &[(u32, u32)],
@@ -119,7 +121,7 @@ pub(super) fn before_write(
 }
 
 /// Saves what snapshots need of a chunk that the caller then deletes.
-pub(super) fn before_delete(state: &mut dyn Kv, chunk: &ChunkName) -> Result<(), KvError> {
+pub(crate) fn before_delete(state: &mut dyn Kv, chunk: &ChunkName) -> Result<(), KvError> {
     if era::of(state, chunk.volume())?.newest_snapshot().is_none() || !is_written(state, chunk)? {
         return Ok(());
     }
@@ -154,7 +156,7 @@ fn save(
 }
 
 /// Stores the block of a chunk that was deleted in `old.era` as the old pages that this deletion would have saved.
-pub(super) fn restore_deleted(
+pub(crate) fn restore_deleted(
     state: &mut dyn Kv,
     old: OldChunk,
     block: &Bytes,
@@ -359,7 +361,7 @@ pub fn unneeded(state: &dyn KvRead) -> Result<Vec<OldChunk>, KvError> {
 }
 
 /// Verifies the checksums of the next few versions. The result is empty at the end of the region.
-pub(super) fn verify(
+pub(crate) fn verify(
     state: &dyn KvRead,
     after: Option<&OldChunk>,
 ) -> Result<Vec<(OldChunk, ChunkState)>, KvError> {

@@ -17,7 +17,7 @@ use polyfs_schema::time::Timestamp;
 use super::records;
 use crate::data::{self, Chunk};
 use crate::legacy::Rule;
-use crate::old_pages::{self, OldChunk};
+use crate::snapshot::old_pages::{self, OldChunk};
 
 pub(crate) fn apply(
     state: &mut dyn Kv,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_master::erasure::{Holders, holders};
 use polyfs_master::operator::Order;
-use polyfs_master::shards::{Holders, holders};
 use polyfs_master::state::MasterState;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
@@ -15,9 +15,9 @@ use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::time::Instant;
 use polyfs_schema::typed_reasons::TypedStatus;
 
+use crate::erasure::health::ShardReporter;
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
-use crate::shard_health::ShardReporter;
 
 /// Sends the plans if they are due. `None` if they are not, or this node is not the master.
 pub(super) fn poll<R: Runtime>(

@@ -20,7 +20,7 @@ use polyfs_schema::shard::ReleaseCount;
 use polyfs_store::state::StoreError;
 
 use super::table;
-use crate::shard::service::ShardService;
+use crate::erasure::shards::service::ShardService;
 
 /// The pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
