@@ -36,9 +36,10 @@ pub(super) async fn check<R: Runtime>(
     if reader.has_skipped_shared() {
         return Ok(findings);
     }
-    let newest = match admin::request(&reader.access, SnapshotRequest::Newest(AUDITED)).await {
-        Ok(SnapshotReply::List(newest)) => newest,
-        _ => return Err(FsckError::NoMaster.into()),
+    let Ok(SnapshotReply::List(newest)) =
+        admin::request(&reader.access, SnapshotRequest::Newest(AUDITED)).await
+    else {
+        return Err(FsckError::NoMaster.into());
     };
     for snapshot in newest {
         // A split during the scan only adds fragments.
