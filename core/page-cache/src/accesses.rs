@@ -70,13 +70,17 @@ pub(crate) struct Entry {
     pub(crate) repair: Option<JobId>,
     /// It is a write that may be an append.
     pub(crate) is_at_end: bool,
+    /// It is a short fill that waits for the kernel's size to fall. The kernel ignores refreshes during a truncation, which
+    /// therefore goes first. It drops the fill's pages afterwards if it changes the size.
+    pub(crate) is_padded: bool,
 }
 
 impl Entry {
     fn conflicts(&self, other: &Self) -> bool {
         let (a, b) = (&self.access, &other.access);
         let excludes = (a.is_change() && b.uses_pages()) || (b.is_change() && a.uses_pages());
-        (excludes && overlap(&a.extent(self.size), &b.extent(other.size)))
+        let overtakes = other.is_padded && matches!(a, Access::Truncate(_));
+        (excludes && !overtakes && overlap(&a.extent(self.size), &b.extent(other.size)))
             || (a.direct_append().is_some() && b.direct_append().is_some())
     }
 }
@@ -129,6 +133,12 @@ impl<T> Accesses<T> {
 
     pub(crate) fn is_truncating(&self) -> bool {
         self.running().any(|it| matches!(it, Access::Truncate(_)))
+    }
+
+    /// Whether a truncation has been queued for less than `time`.
+    pub(crate) fn has_new_truncation(&self, now: Instant, time: Duration) -> bool {
+        let mut queued = self.queued.iter().map(|(entry, _)| entry);
+        queued.any(|it| matches!(it.access, Access::Truncate(_)) && now < it.arrived + time)
     }
 
     pub(crate) fn is_writing_back(&self, bytes: &Range<u64>) -> bool {

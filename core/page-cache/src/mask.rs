@@ -48,9 +48,11 @@ impl Mask {
     }
 }
 
-/// Removes bytes that are current again.
-pub(crate) fn unmask(masks: &mut Vec<Mask>, bytes: &Range<u64>) {
-    while let Some(index) = masks.iter().position(|it| overlap(&it.range, bytes)) {
+/// Removes bytes that are current again, from all masks or `only` from those with one condition.
+pub(crate) fn unmask(masks: &mut Vec<Mask>, bytes: &Range<u64>, only: Option<Condition>) {
+    let covers =
+        |it: &Mask| overlap(&it.range, bytes) && only.is_none_or(|only| it.condition == only);
+    while let Some(index) = masks.iter().position(covers) {
         let Mask { range, condition } = masks[index].clone();
         let rest = [range.start..bytes.start, bytes.end..range.end];
         let rest = rest.into_iter().filter(|range| !range.is_empty());

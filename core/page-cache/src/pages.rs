@@ -190,11 +190,20 @@ impl Pages {
                 .any(|read| self.may_cache(&intersection(read, bytes)));
         // These bytes are current again, so an earlier invalidation must not hide later stores to them.
         for (_, job) in &mut self.jobs {
-            unmask(&mut job.masks, bytes);
+            unmask(&mut job.masks, bytes, None);
         }
         self.on_overwritten(bytes);
         self.add(self.within(bytes));
         has_raced
+    }
+
+    /// A buffered write of these bytes was not applied. The kernel has copied it over any stores to them, so a write-back
+    /// that omitted them would bring back bytes from before those stores.
+    pub(crate) fn on_unapplied(&mut self, bytes: &Range<u64>) {
+        let jobs = self.jobs.iter_mut().map(|(_, job)| &mut job.masks);
+        for masks in jobs.chain([&mut self.copies]) {
+            unmask(masks, bytes, Some(Condition::Always));
+        }
     }
 
     /// The pages that a buffered write of these bytes makes valid.
@@ -304,7 +313,7 @@ impl Pages {
 
     /// The kernel has waited for the write-back of these pages.
     fn on_written_back(&mut self, pages: &Range<u64>) {
-        unmask(&mut self.copies, pages);
+        unmask(&mut self.copies, pages, None);
         self.limit_copies();
     }
 

@@ -47,6 +47,10 @@ pub(crate) struct Needs {
     pub(crate) truncates: bool,
     /// It is a fill that the end of the file has cut short.
     pub(crate) is_short: bool,
+    /// The kernel's size was too large then, so that it would add zeros.
+    pub(crate) is_padded: bool,
+    /// The refreshes that have ended while it was waiting.
+    pub(crate) past_refreshes: u8,
     /// It opens a handle that could store to a page which a copy is about to discard.
     pub(crate) awaits_copy: bool,
     /// It is a fill whose `size` a local write is about to give the kernel anyway.

@@ -61,6 +61,7 @@ impl<T> Inode<T> {
             size: self.file_size(),
             repair: None,
             is_at_end,
+            is_padded: false,
         };
         self.accesses.enqueue(entry, token);
     }
@@ -169,8 +170,9 @@ impl<T> Inode<T> {
             self.guard_fill(cx, end, needs);
         }
         // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
-        needs.lowering = end < range.end && self.is_too_large() && !self.size.is_lowering();
         needs.is_short = end < range.end;
+        needs.is_padded = needs.is_short && self.is_too_large();
+        needs.lowering = needs.is_padded && !self.size.is_lowering();
     }
 
     /// Records what a write means for appends.
@@ -216,7 +218,7 @@ impl<T> Inode<T> {
         outcome: Outcome,
         token: T,
     ) {
-        let entry = self.accesses.finish(id);
+        let mut entry = self.accesses.finish(id);
         let (mut caller, size) = (entry.caller, self.file_size());
         let bytes = match outcome {
             Outcome::Done(bytes) => Some(bytes),
@@ -234,6 +236,7 @@ impl<T> Inode<T> {
                 if let Some(bytes) = bytes {
                     self.prepare_fill(cx, range, bytes, &mut needs);
                 }
+                entry.is_padded = needs.is_padded;
                 self.accesses.start(entry);
                 Then::Fill(id, bytes)
             }
@@ -250,6 +253,10 @@ impl<T> Inode<T> {
                 if bytes.is_none() || (*is_append && range.end != size) {
                     let stale = alloc::vec![Mask::always(range.clone())];
                     needs.jobs.extend(self.repair(cx, &entry.access, stale));
+                }
+                // An append's bytes may lie over another mount's, so they stay masked.
+                if bytes.is_none() && !entry.is_at_end {
+                    self.pages.on_unapplied(range);
                 }
                 let end = bytes.map_or(0, |bytes| range.start + bytes);
                 Then::Extend(Hold::Guarded, end)

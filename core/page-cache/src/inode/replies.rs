@@ -6,11 +6,12 @@ use polyfs_schema::time::Instant;
 use super::{Context, Discard, Inode};
 use crate::inode_lock::FILL_TIME;
 use crate::port::{Access, Action, Caller, Content, Permit, Report};
+use crate::purge::SLOT_TIME;
 use crate::size::Hold;
 use crate::waiter::{Lock, Needs, Then, Waiter};
 
 /// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
-const REFRESHES_MAX: u8 = 16;
+pub(super) const REFRESHES_MAX: u8 = 16;
 
 impl<T> Inode<T> {
     pub(super) fn report(
@@ -130,6 +131,10 @@ impl<T> Inode<T> {
             if waiter.needs.truncates && self.size.is_being_set() {
                 self.size.note_truncation();
             }
+            if waiter.needs.truncates {
+                // A short read that it has overtaken may be ready now.
+                index = 0;
+            }
             if waiter.needs.lock == Lock::Held {
                 self.appends.forget_ends();
             }
@@ -184,7 +189,12 @@ impl<T> Inode<T> {
             self.measure(cx);
             return true;
         }
-        self.waiters[..index].iter().any(|it| it.needs.truncates)
+        // A truncation may need the lease to be returned first, or be queued behind a request that waits for this one.
+        let is_due = (self.accepts_writes() || !self.purge.is_requested())
+            && (self.accesses.is_truncating()
+                || self.accesses.has_new_truncation(cx.now, SLOT_TIME));
+        (is_due && self.waiters[index].needs.is_padded)
+            || self.waiters.iter().any(|it| it.needs.truncates)
     }
 
     /// Records what a reply does to the kernel.

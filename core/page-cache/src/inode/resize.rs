@@ -5,6 +5,7 @@ use core::time::Duration;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
+use super::replies::REFRESHES_MAX;
 use super::{Context, Discard, Inode};
 use crate::inode_lock::{FILL_TIME, SEEK_TIME, WAIT_MAX};
 use crate::port::{Access, Action, Permit};
@@ -189,7 +190,10 @@ impl<T> Inode<T> {
         let has_succeeded = found.is_none_or(|found| found <= self.file_size());
         let is_current = !self.is_too_large();
         for Waiter { needs, .. } in &mut self.waiters {
-            needs.lowering = false;
+            needs.past_refreshes = needs.past_refreshes.saturating_add(1);
+            needs.lowering = needs.is_padded
+                && !(is_current || has_succeeded)
+                && needs.past_refreshes < REFRESHES_MAX;
             needs.refreshes = match is_current || (has_succeeded && !needs.lacks_refresh) {
                 true => 0,
                 false => needs.refreshes.saturating_sub(1),

@@ -25,6 +25,7 @@ struct Script {
     now: Instant,
     size: u64,
     generation: u64,
+    accepts_writes: bool,
 }
 
 impl Script {
@@ -42,6 +43,7 @@ impl Script {
             now,
             size,
             generation: 1,
+            accepts_writes: true,
         }
     }
 
@@ -51,7 +53,7 @@ impl Script {
             generation: self.generation,
             change: 1,
             is_leased: true,
-            accepts_writes: true,
+            accepts_writes: self.accepts_writes,
             permissions: (0o644, 0, 0),
         };
         self.cache.handle(self.now, INO, || Some(content), event)
@@ -508,4 +510,76 @@ fn a_raise_waits_for_the_lock_of_a_reply_that_sets_the_size() {
     let actions = file.send(Event::Report(caller(2), Report::InodeLocked, "lock"));
     assert!(matches!(actions[..], [Action::RaiseSize(200)]));
     assert!(permit(file.send(Event::Raised), "stat").is_some());
+}
+
+/// The kernel has copied the write over the stores in its range, so omitting that range would bring older bytes back.
+#[test]
+fn a_write_that_is_not_applied_masks_only_a_possible_append() {
+    for outcome in [Outcome::Postponed, Outcome::Failed] {
+        for (range, written) in [(10..20, 200), (100..110, 190)] {
+            for awaits_write_back in [true, false] {
+                let mut file = Script::open(100, MODE);
+                file.cache.config_mut().awaits_write_back = awaits_write_back;
+                file.fill(0);
+                file.size = 200;
+                let access = write(range.clone(), false);
+                let begin = Event::Begin(RequestId(1), caller(2), access, "write");
+                let repair = job(&file.send(begin));
+                if !awaits_write_back {
+                    file.send(Event::Dropped(repair));
+                }
+                file.finish(1, outcome, "write");
+                let permit = file.begin(2, Access::WriteBack(0..200));
+                let parts = permit.parts(0, &[1; 200]);
+                assert_eq!(parts.into_iter().flatten().count(), written);
+                assert_eq!(permit.generation().is_none(), awaits_write_back);
+            }
+        }
+    }
+}
+
+/// A file that another mount has cut from 100 to 50 bytes, with a short read that waits for the refresh.
+fn short_read() -> Script {
+    let mut file = Script::open(100, MODE);
+    file.begin(1, Access::Fill(0..4096));
+    (file.size, file.generation) = (50, 2);
+    assert!(permit(file.finish(1, Outcome::Done(50), "fill"), "fill").is_none());
+    file
+}
+
+/// Returns whether the read is answered after a refresh that the kernel ignores.
+fn ignore_refresh(file: &mut Script) -> bool {
+    let mut actions = file.send(Event::Report(caller(3), Report::Refresh(50), "refresh"));
+    actions.extend(file.send(Event::Measured(Some(100))));
+    actions.extend(file.send(Event::Refreshed(Some(100))));
+    permit(actions, "fill").is_some()
+}
+
+/// The kernel ignores every refresh from before it sends the truncation.
+#[test]
+fn a_short_read_waits_for_the_truncation_that_defeats_its_refresh() {
+    let mut file = short_read();
+    assert!(!ignore_refresh(&mut file));
+    file.begin(2, Access::Truncate(10));
+    assert!(!ignore_refresh(&mut file));
+    file.size = 10;
+    assert!(permit(file.finish(2, Outcome::Done(0), "truncate"), "fill").is_none());
+    assert!(permit(file.send(Event::Measured(Some(100))), "fill").is_none());
+    assert!(permit(file.send(Event::Measured(Some(10))), "fill").is_some());
+}
+
+/// A write that waits for the read's page makes the kernel ignore them all.
+#[test]
+fn a_short_read_waits_for_a_limited_number_of_refreshes() {
+    let mut file = short_read();
+    assert_eq!((1..100).find(|_| ignore_refresh(&mut file)), Some(16));
+}
+
+#[test]
+fn a_short_read_does_not_wait_for_a_truncation_that_needs_the_purge() {
+    let mut file = short_read();
+    file.accepts_writes = false;
+    file.begin(2, Access::Truncate(10));
+    assert!(!ignore_refresh(&mut file));
+    assert!(permit(file.send(Event::Purge), "fill").is_some());
 }
