@@ -80,7 +80,10 @@ impl<T> Inode<T> {
             let (is_paused, accepts_writes) = (self.is_inside_append(now), self.accepts_writes());
             let holds =
                 |locked: &Range<u64>| !is_paused && self.purge.holds(now, locked, is_filling);
+            let awaits_lock = self.purge_awaits_lock(cx);
             let is_held = |entry: &Entry| match &entry.access {
+                // The lock's holder may be waiting for its pages.
+                Access::Fill(_) if awaits_lock && now >= entry.arrived + SLOT_TIME => false,
                 Access::Fill(range) => holds(range),
                 Access::Write {
                     range,

@@ -149,6 +149,11 @@ impl<T> Inode<T> {
         self.awaits_appends(now) && self.appends.may_continue(now)
     }
 
+    /// Whether a purge needs the inode's lock, to see that a truncation has released the write-back.
+    pub(super) fn purge_awaits_lock(&self, cx: &Context<'_, T>) -> bool {
+        self.may_have_copies(cx) && self.size.hides_truncation() && !self.lock.has_failed()
+    }
+
     pub(super) fn advance_purge(&mut self, cx: &mut Context<'_, T>) {
         if self.is_inside_append(cx.now) {
             // The append holds the inode's lock until it returns.
@@ -166,8 +171,7 @@ impl<T> Inode<T> {
         }
         // A truncation releases the write-back that it holds when it sets the size.
         let awaits_size = self.may_have_copies(cx) && self.size.watch.is_waiting();
-        let awaits_lock =
-            self.may_have_copies(cx) && self.size.hides_truncation() && !self.lock.has_failed();
+        let awaits_lock = self.purge_awaits_lock(cx);
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),

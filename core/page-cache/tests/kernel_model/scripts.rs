@@ -583,3 +583,20 @@ fn a_short_read_does_not_wait_for_a_truncation_that_needs_the_purge() {
     assert!(!ignore_refresh(&mut file));
     assert!(permit(file.send(Event::Purge), "fill").is_some());
 }
+
+/// A buffered write can take the inode's lock first, and then wait for the read's page.
+#[test]
+fn a_purge_serves_a_read_if_it_does_not_get_the_inodes_lock() {
+    let mut file = Script::open(100, MODE);
+    file.cache.config_mut().awaits_write_back = false;
+    file.begin(1, Access::Truncate(100));
+    file.finish(1, Outcome::Done(0), "truncate");
+    file.now = file.now + Duration::from_secs(1);
+    let pass = job(&file.send(Event::Purge));
+    file.send(Event::Dropped(pass));
+    assert!(file.cache.poll_inode_lock(INO));
+    let read = Event::Begin(RequestId(2), caller(2), Access::Fill(0..4096), "read");
+    assert!(file.send(read).is_empty());
+    file.now = file.now + Duration::from_millis(200);
+    assert!(permit(file.send(Event::Tick), "read").is_some());
+}
