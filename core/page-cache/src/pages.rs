@@ -198,7 +198,8 @@ impl Pages {
     }
 
     /// A buffered write of these bytes was not applied. The kernel has copied it over any stores to them, so a write-back
-    /// that omitted them would bring back bytes from before those stores.
+    /// that omitted them would bring back bytes from before those stores. Not for an append, which may lie over another
+    /// mount's bytes.
     pub(crate) fn on_unapplied(&mut self, bytes: &Range<u64>) {
         let jobs = self.jobs.iter_mut().map(|(_, job)| &mut job.masks);
         for masks in jobs.chain([&mut self.copies]) {

@@ -257,7 +257,6 @@ impl<T> Inode<T> {
                     let stale = alloc::vec![Mask::always(range.clone())];
                     needs.jobs.extend(self.repair(cx, &entry.access, stale));
                 }
-                // An append's bytes may lie over another mount's, so they stay masked.
                 if bytes.is_none() && !entry.is_at_end {
                     self.pages.on_unapplied(range);
                 }
