@@ -12,8 +12,8 @@ from pathlib import Path
 from backups import KEY
 from testkit import processes
 from testkit.checks import passed
-from testkit.cluster import Cluster, main, mount_at, polyfs, run
-from testkit.commands import sh, stop
+from testkit.cluster import BINARY, Cluster, main, mount_at, polyfs, run, until
+from testkit.commands import sh, spawn, stop
 from testkit.trees import Tree
 from volume_copies import await_line, finish, start
 
@@ -110,6 +110,20 @@ def reused_name() -> None:
     )
 
 
+def rename_under_a_schedule() -> None:
+    def has_backup(name: str) -> bool:
+        return f'"{name}"' in run(f"backup list target --json {KEY}")
+
+    create("shop", "fourth")
+    words = f"backup schedule target --volume shop --keep daily:7 {KEY}"
+    schedule = spawn(BINARY, *words.split())
+    until("a backup of shop", lambda: has_backup("shop"), limit=60)
+    run("volume rename shop store")
+    until("a backup under the new name", lambda: has_backup("store"), limit=90)
+    stop(schedule)
+    passed("a running schedule backs a renamed volume up under its new name")
+
+
 def unmatched_exclude() -> None:
     words = (
         f"backup create site target --exclude second --exclude /mnt/second --json {KEY}"
@@ -144,6 +158,7 @@ def check_commands() -> None:
     cluster = Cluster(1)
     reused_name()
     unmatched_exclude()
+    rename_under_a_schedule()
     renamed_token()
     absent_writer(cluster)
 

@@ -145,7 +145,7 @@ pub enum Error {
     Claimed(String),
     /// The same for another volume that had this one's name.
     #[error(
-        "the target is a mirror of an earlier volume {0}, which was renamed or removed; mirror that under its new name, choose another target, or run once with --reset to take it over"
+        "the target is a mirror of an earlier volume {0}, which was renamed or removed; mirror that under its new name, choose another target, or run once with --reset to take it over, which keeps that volume's files beside the new ones"
     )]
     ClaimedByNamesake(String),
     /// The journal failed.

@@ -39,6 +39,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 /// A volume's last attempt.
 struct Attempt {
+    /// The volume's name then. A restore finds backups by name, so a renamed volume is due again.
+    name: String,
     period: i64,
     /// Set if it failed.
     retry_at: Option<Instant>,
@@ -315,7 +317,9 @@ impl Scheduler<'_> {
     async fn back_up_due(&mut self, volumes: &[VolumeInfo], period: i64) -> anyhow::Result<()> {
         let mut due = VecDeque::from_iter(volumes.iter().filter(|it| {
             self.attempts.get(&it.id).is_none_or(|last| {
-                last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())
+                last.period != period
+                    || last.name != it.record.name
+                    || last.retry_at.is_some_and(|at| at <= Instant::now())
             })
         }));
         let (mut outages, mut needs_order) = (Outages::default(), !due.is_empty());
@@ -362,9 +366,14 @@ impl Scheduler<'_> {
         };
         let has_failed = matches!(result, Some(Err(_)));
         let retry_at = has_failed.then(|| Instant::now() + RETRY_PAUSE);
-        let previous = self
-            .attempts
-            .insert(volume.id, Attempt { period, retry_at });
+        let previous = self.attempts.insert(
+            volume.id,
+            Attempt {
+                name: volume.record.name.clone(),
+                period,
+                retry_at,
+            },
+        );
         let is_retry = previous.is_some_and(|it| it.period == period);
         let Some(result) = result else { return Ok(()) };
         // Only a prune frees a full target, or removes a damaged list of packs.

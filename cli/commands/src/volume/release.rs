@@ -19,7 +19,7 @@ pub(super) async fn run(access: &ClusterAccess, name: &str) -> anyhow::Result<(V
         (true, true) => format!("volume {name} is not mounted"),
         (true, false) => {
             let text = format!(
-                "nothing was released: the mounts of volume {name} on {others} are alive; unmount it there"
+                "nothing was released: the mounts of volume {name} on {others} are alive; unmount it there, and stop any mirror of it"
             );
             return Err(failure("mounted", text));
         }
