@@ -59,7 +59,9 @@ fn scaled(text: &str, advice: &str) -> Result<u64, String> {
     // The fraction is applied in integers: in floating point, 4.1G is one byte short.
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = format!("{whole}{fraction}");
-    let unit: ByteSize = format!("1{unit}").parse().map_err(|_| advice)?;
+    let unit: ByteSize = format!("1{}", unit.trim_start())
+        .parse()
+        .map_err(|_| advice)?;
     if digits.is_empty() || fraction.contains('.') {
         return Err(advice.into());
     }
