@@ -86,7 +86,8 @@ async fn mount_during_pauses(workload: &mut Workload) {
         cluster.sleep_ms(CALM_MS).await;
     }
     assert!(was_cut_off, "no pause began during the commit of a session");
-    cluster.sleep_ms(12_000).await;
+    // A volume's only session is retained for two minutes after its term, and keeps the volume in use.
+    cluster.sleep_ms(132_000).await;
     let mounts = cluster.admin.volume("data").await.mounts;
     assert!(
         mounts.is_empty(),
