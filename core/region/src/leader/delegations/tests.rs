@@ -122,6 +122,8 @@ impl Region {
                     self.answers.push((asker.0, answer));
                     continue;
                 }
+                // A notice to a waiter recalls nothing.
+                Output::Recall { recall, .. } if recall.want == RecallKind::LockFreed => continue,
                 Output::Recall { session, recall } => {
                     assert_eq!((recall.ino, recall.want), (FILE, RecallKind::Locks));
                     self.recalled.push((session, recall.round));

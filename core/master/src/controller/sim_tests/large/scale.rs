@@ -105,7 +105,8 @@ fn the_last_tenth_of_the_regions_is_left_to_metadata() {
         let is_of = |group: &StoredGroup, space| group.region.is_some_and(|it| it.0 == space);
         let groups = cluster.state.groups.iter();
         for (id, _) in groups.filter(|(_, it)| is_of(it, space)).take(2) {
-            of(&mut cluster.groups, *id).content.bytes = 8 << 30;
+            // The size at which a region splits grows with the data of a node.
+            of(&mut cluster.groups, *id).content.bytes = 64 << 30;
         }
         for _ in 0..6 {
             cluster.step(&mut Effort::default());
