@@ -49,6 +49,8 @@ pub(super) fn expected_alarms(struck: &[Fault]) -> Vec<&'static str> {
     expected.push(REPLICA_DESTROYED);
     // A call was waiting for such a replica. A failure would have another cause than `Fatal::Stopped`.
     expected.push("missing_response_error: error: raft stopped");
+    // This always follows the line with the cause.
+    expected.push("failed to receive from RaftCore");
     if !struck.is_empty() {
         // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
         expected.push("step error: has to forward request");
