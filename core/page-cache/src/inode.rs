@@ -338,7 +338,7 @@ impl<T> Inode<T> {
                 self.on_repaired(job, true);
             }
             Event::Raised => self.on_raised(),
-            Event::Refreshed(found) => self.on_refreshed(found),
+            Event::Refreshed(found) => self.on_refreshed(cx.now, found),
             Event::Measured(found) => self.size.watch.finish(cx.now, found),
             Event::InodeUnlocked => {
                 self.lock.on_ended();

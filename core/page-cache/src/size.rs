@@ -293,16 +293,22 @@ impl KernelSize {
     pub(crate) fn lower(&mut self, now: Instant, size: u64) -> u64 {
         self.is_lowering = self.is_refreshing();
         if self.is_lowering && size < self.settled.high {
-            self.watch.expect(now, size, true);
+            self.watch.expect_refresh(now, size);
         }
         self.may_fall_to(size);
         size.min(self.settled.high)
     }
 
-    pub(crate) fn finish_refresh(&mut self, found: Option<u64>) {
+    pub(crate) fn finish_refresh(&mut self, now: Instant, found: Option<u64>) {
         self.is_lowering = false;
         let others = self.refreshing.take().expect("a refresh is running");
+        let sent = self.watch.end_refresh();
         if let Some(found) = found {
+            // If the kernel has ignored the refresh, only a reply in flight can still change the size.
+            let set = (self.in_flight.set).or(self.openings.last().map(|it| it.size));
+            if let Some(set) = set.filter(|it| *it != found && sent.is_some_and(|it| it < found)) {
+                self.watch.expect(now, set, set < found);
+            }
             self.settled.high = found.max(others);
             self.may_fall_to(found);
         }

@@ -14,6 +14,8 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 struct Unseen {
     size: u64,
     is_lower: bool,
+    /// The reply is to the mount's own stat.
+    is_refresh: bool,
     until: Instant,
     /// The running measurement began after the reply.
     is_measured: bool,
@@ -31,10 +33,23 @@ impl Watch {
     pub(crate) fn expect(&mut self, now: Instant, size: u64, is_lower: bool) {
         self.unseen = Some(Unseen {
             size,
-            is_lower,
+            // The kernel may not have taken the previous size yet.
+            is_lower: is_lower || self.awaits_lowering(),
+            is_refresh: false,
             until: now + TIME_MAX,
             is_measured: false,
         });
+    }
+
+    /// The same for the reply to a refresh.
+    pub(crate) fn expect_refresh(&mut self, now: Instant, size: u64) {
+        self.expect(now, size, true);
+        self.unseen.iter_mut().for_each(|it| it.is_refresh = true);
+    }
+
+    /// The refresh has returned, so its size will not show later. Returns that size, if it was awaited.
+    pub(crate) fn end_refresh(&mut self) -> Option<u64> {
+        self.unseen.take_if(|it| it.is_refresh).map(|it| it.size)
     }
 
     /// The reply is known to have taken effect.

@@ -185,8 +185,8 @@ impl<T> Inode<T> {
         }
     }
 
-    pub(super) fn on_refreshed(&mut self, found: Option<u64>) {
-        self.size.finish_refresh(found);
+    pub(super) fn on_refreshed(&mut self, now: Instant, found: Option<u64>) {
+        self.size.finish_refresh(now, found);
         let has_succeeded = found.is_none_or(|found| found <= self.file_size());
         let is_current = !self.is_too_large();
         for Waiter { needs, .. } in &mut self.waiters {

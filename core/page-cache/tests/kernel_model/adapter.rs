@@ -1,6 +1,6 @@
 //! Connects the kernel's requests, the state machine and the client. Each hop takes a random time.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -35,7 +35,11 @@ const OWN_CALLER: Caller = Caller {
 
 pub(crate) struct Adapter {
     machine: RefCell<PageCache<u64>>,
-    permits: RefCell<BTreeMap<u64, Permit>>,
+    /// Each with the number of truncations that had arrived when it was given.
+    permits: RefCell<BTreeMap<u64, (Permit, u64)>>,
+    truncations: Cell<u64>,
+    /// A truncation has arrived since the latest permit to be used was given.
+    pub(crate) is_reply_overtaken: Cell<bool>,
 }
 
 impl Adapter {
@@ -52,6 +56,8 @@ impl Adapter {
         Self {
             machine: RefCell::new(machine),
             permits: RefCell::default(),
+            truncations: Cell::new(0),
+            is_reply_overtaken: Cell::new(false),
         }
     }
 }
@@ -63,6 +69,9 @@ impl World {
         }
         let (now, content) = (self.tasks.now(), || Some(self.client.borrow().known));
         self.trace(format_args!("  {event:?}"));
+        let is_truncation = matches!(event, Event::Begin(_, _, Access::Truncate(_), _));
+        let truncations = self.adapter.truncations.get() + u64::from(is_truncation);
+        self.adapter.truncations.set(truncations);
         let actions = self
             .adapter
             .machine
@@ -70,7 +79,9 @@ impl World {
             .handle(now, INO, content, event);
         for action in actions {
             self.trace(format_args!("    -> {action:?}"));
-            self.spawn("action", async |world| world.perform(action).await);
+            self.spawn("action", async move |world| {
+                world.perform(action, truncations).await
+            });
         }
         if self.adapter.machine.borrow_mut().poll_inode_lock(INO) {
             self.spawn("inode lock", async |world| world.lock_inode().await);
@@ -110,10 +121,13 @@ impl World {
         next()
     }
 
-    async fn perform(&self, action: Action<u64>) {
+    async fn perform(&self, action: Action<u64>, truncations: u64) {
         let event = match action {
             Action::Resume(token, permit) => {
-                self.adapter.permits.borrow_mut().insert(token, permit);
+                self.adapter
+                    .permits
+                    .borrow_mut()
+                    .insert(token, (permit, truncations));
                 return;
             }
             Action::Purged { is_empty, .. } => return self.on_purged(is_empty),
@@ -196,7 +210,10 @@ impl World {
         self.tasks
             .until(|| permits.borrow().contains_key(&token))
             .await;
-        permits.borrow_mut().remove(&token).expect("it has arrived")
+        let (permit, truncations) = permits.borrow_mut().remove(&token).expect("it has arrived");
+        let is_overtaken = truncations < self.adapter.truncations.get();
+        self.adapter.is_reply_overtaken.set(is_overtaken);
+        permit
     }
 
     /// Serves an access up to its reply. `call` runs under the lease.
@@ -227,6 +244,9 @@ impl World {
         let read = |_| {
             let client = self.client.borrow();
             self.mark_if(is_fill && client.is_contended, Mark::FillDuringRecall);
+            let misses_stores =
+                !is_fill && self.linux == Linux::V6_1 && self.mapping.hides_write_back(&range);
+            self.exclude_if(misses_stores, Race::UndrainedWriteBack);
             data = client.file[within(&client.file, &range)].to_vec();
             Outcome::Done(data.len() as u64)
         };

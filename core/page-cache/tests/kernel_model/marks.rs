@@ -45,7 +45,8 @@ pub(crate) enum ReadRace {
 /// A race inside the kernel after which the content is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Race {
-    /// A write-back arrives after another mount's change, because no drain could reach it. It fails with EIO.
+    /// No drain could reach a write-back. It arrives after another mount's change and fails with EIO, or on Linux 6.1 after
+    /// a direct read of its page.
     UndrainedWriteBack,
     /// Another mount writes into the range of a fallocate(2), which is read before the kernel zeroes its cache of that range.
     OvertakenFallocate,

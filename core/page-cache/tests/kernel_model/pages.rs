@@ -113,6 +113,13 @@ impl Mapping {
             .is_some()
     }
 
+    /// Whether a write-back of this range has yet to arrive, and the mount cannot drain the queue.
+    pub(crate) fn hides_write_back(&self, range: &Range<u64>) -> bool {
+        let unseen = self.unseen.borrow();
+        let mut within = unseen.range(page_start(range.start)..range.end);
+        !self.can_drain && within.next().is_some()
+    }
+
     pub(crate) fn is_copying(&self, thread: u32) -> bool {
         self.copying.borrow().contains_key(&thread)
     }
@@ -164,11 +171,11 @@ impl World {
         let data = self.serve_read(caller, Access::Fill, range.clone()).await;
         let end = range.start + data.len() as u64;
         if end < range.end.min(self.inode.size.get()) {
+            let truncated_to = self.inode.truncated_to.get();
+            // The mount cannot hold a reply for a truncation that arrives after it.
             self.check(
-                self.inode
-                    .truncated_to
-                    .get()
-                    .is_none_or(|new| new >= self.inode.size.get()),
+                truncated_to.is_none_or(|new| new >= self.inode.size.get())
+                    || self.adapter.is_reply_overtaken.get(),
                 format_args!("a short read precedes its truncation, and is padded with zeros"),
             );
             self.mark_if(self.inode.accept(version, end), Mark::ShortReadLoweredSize);

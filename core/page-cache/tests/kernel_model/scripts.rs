@@ -433,6 +433,46 @@ fn a_short_read_waits_until_the_truncation_is_seen() {
     assert!(permit(file.send(Event::Measured(Some(10))), "fill").is_some());
 }
 
+/// On a connection with `FUSE_ATOMIC_O_TRUNC`, both replies can be in flight at once.
+#[test]
+fn a_short_read_waits_for_a_truncation_that_follows_a_truncating_open() {
+    let mut file = Script::open(5000, write_only());
+    let (thread, handle) = (2, None);
+    let open = Event::Begin(
+        RequestId(1),
+        Caller { thread, handle },
+        Access::Truncate(0),
+        "open",
+    );
+    file.send(open);
+    file.begin(2, Access::Truncate(10));
+    file.size = 10;
+    file.finish(1, Outcome::Opened(Handle(2)), "open");
+    file.finish(2, Outcome::Done(0), "truncate");
+    file.begin(3, Access::Fill(4096..8192));
+    assert!(permit(file.finish(3, Outcome::Done(0), "fill"), "fill").is_none());
+    assert!(permit(file.send(Event::Measured(Some(5000))), "fill").is_none());
+    assert!(permit(file.send(Event::Measured(Some(10))), "fill").is_some());
+}
+
+/// The truncating thread has set its size and waits for the read's page, so the kernel ignores every refresh.
+#[test]
+fn a_short_read_does_not_wait_for_the_size_of_an_ignored_refresh() {
+    let mut file = Script::open(100, write_only());
+    file.begin(1, Access::Truncate(200));
+    file.size = 200;
+    file.finish(1, Outcome::Done(0), "truncate");
+    (file.size, file.generation) = (0, 2);
+    file.begin(2, Access::Fill(0..4096));
+    let mut actions = file.finish(2, Outcome::Done(0), "fill");
+    for _ in 0..16 {
+        assert!(permit(actions, "fill").is_none());
+        file.send(Event::Report(caller(2), Report::Refresh(0), "refresh"));
+        actions = file.send(Event::Refreshed(Some(200)));
+    }
+    assert!(permit(actions, "fill").is_some());
+}
+
 /// It holds the write-back of a mapping until its thread wakes up.
 #[test]
 fn a_drain_waits_for_a_truncation_that_keeps_the_size() {
