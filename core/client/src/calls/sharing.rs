@@ -2,15 +2,22 @@
 
 use core::time::Duration;
 
+use bytes::Bytes;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::limits::REQUEST_DEADLINE;
-use polyfs_schema::request::{MetaReply, Recall, RecallKind, RequestBody};
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::{MetaQuery, MetaReply, Recall, RecallKind, RequestBody};
 use polyfs_schema::time::Instant;
 
 use crate::content::state::fenced_files;
 use crate::parts::Parts;
 use crate::programs::facts::nanos_of;
 use crate::programs::state::Skew;
+use crate::requests::pending::Owner;
+use crate::requests::send;
+
+/// The recall of a directory lease costs at most this many queries.
+const WATCHED_MAX: usize = 32;
 
 /// Records what a region's response to a request shows about listed files.
 pub(crate) fn on_response(
@@ -83,5 +90,21 @@ pub(crate) fn on_recall(parts: &mut Parts, recall: &Recall) {
     if recall.want == RecallKind::Release || (is_view && !parts.requests.is_changing(ino)) {
         programs.files.set_lent(&programs.machine, ino, true);
         (programs.files).share_dir(&programs.machine, ino, parts.env.now.wall);
+    } else if recall.want == RecallKind::Directory {
+        watch_files(parts, ino);
+    }
+}
+
+/// Files that were written under a directory lease have no lease of their own, and their views end with their leader. So
+/// this fetches their attributes: each response either shows the other mount's write, or grants a view that it must recall.
+fn watch_files(parts: &mut Parts, dir: Ino) {
+    for ino in parts.programs.files.latest_in(dir.bucket(), WATCHED_MAX) {
+        let body = RequestBody::MetaQuery(MetaQuery::GetAttr { ino });
+        send::submit(
+            &mut parts.request_context(),
+            Owner::Detached,
+            body,
+            Bytes::new(),
+        );
     }
 }

@@ -10,7 +10,7 @@ use core::time::Duration;
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::limits::PAGE_BYTES;
-use polyfs_schema::place::Ino;
+use polyfs_schema::place::{Bucket, Ino};
 use polyfs_schema::time::Timestamp;
 
 use super::facts::{Fact, Machine, nanos_of, time_of};
@@ -163,6 +163,16 @@ impl OwnFiles {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Ino, &OwnFile)> {
         self.files.iter().map(|(ino, file)| (*ino, file))
+    }
+
+    /// The files of a bucket that programs have written last, and that no other mount is known to use.
+    pub(crate) fn latest_in(&self, bucket: Bucket, count: usize) -> Vec<Ino> {
+        let own = self.iter().filter(|(ino, file)| {
+            ino.bucket() == bucket && !file.writers.is_empty() && !file.is_lent
+        });
+        let mut files = Vec::from_iter(own.map(|(ino, file)| (file.used, ino)));
+        files.compact_sort();
+        Vec::from_iter(files.into_iter().rev().take(count).map(|(_, ino)| ino))
     }
 
     pub(crate) const fn horizon(&self) -> Timestamp {

@@ -1,13 +1,15 @@
 //! Ordinary sharing fences nobody.
 
 use polyfs_schema::attr::{SetAttr, SetTime};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{MetaOp, RequestBody};
 use polyfs_schema::vfs::LockKind;
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use super::{ABSENCES, Absence, Bed, OTHER, lock, rename, write};
-use crate::calls::{create, created, fsync, set_attr, truncate, unlink};
-use crate::cluster::{Packet, ROOT};
+use crate::calls::{create, created, fsync, lookup, set_attr, truncate, unlink};
+use crate::cluster::{Config, META, Packet, ROOT};
 
 /// A server saves `file`. Nothing that the other mount does `before` and `during` the absence may fence it.
 fn assert_unfenced(before: impl Fn(&mut Bed, Ino), during: impl Fn(&mut Bed, Ino)) {
@@ -32,6 +34,32 @@ fn append_elsewhere(bed: &mut Bed, dir: Ino) {
 #[test]
 fn a_shared_log() {
     assert_unfenced(append_elsewhere, append_elsewhere);
+}
+
+#[test]
+fn a_shared_log_that_was_written_under_a_directory_lease() {
+    for (has_new_leader, is_shared) in [(false, true), (true, true), (true, false)] {
+        let mut bed = Bed::with(Config {
+            settings: VolumeSettings::default().with(Setting::DeferredMetadata, true),
+            ..Config::two_mounts(Level::BASE)
+        });
+        let server = bed.spawn(&[]);
+        bed.save(&server, ROOT, "file", &"a".repeat(9000));
+        assert!(bed.cluster.clients[0].deferred_stats().answered > 0);
+        if has_new_leader {
+            bed.cluster.restart_leader(META);
+        }
+        match is_shared {
+            true => append_elsewhere(&mut bed, ROOT),
+            false => drop(bed.cluster.call_on(OTHER, lookup(ROOT, "file")).unwrap()),
+        }
+        bed.cluster.pass_millis(3000);
+        bed.leave(Absence::Retained);
+        append_elsewhere(&mut bed, ROOT);
+        bed.come_back(Absence::Retained);
+        let replaced = Vec::from_iter((!is_shared).then_some(server.id));
+        assert_eq!(bed.fenced(), replaced, "new leader: {has_new_leader}");
+    }
 }
 
 #[test]
