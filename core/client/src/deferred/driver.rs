@@ -60,6 +60,7 @@ pub(crate) fn drive(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     if !layer.is_enabled(cx) {
         ownership::close_all(layer, cx);
     }
+    layer.turns.settle(layer.queue.committed());
     while let Some(ino) = layer.queue.next_settled() {
         layer.calls.note_commit(ino);
         let is_unsaved = layer.queue.last_of(ino) > 0 || layer.inodes.has_buffer(ino);

@@ -19,6 +19,7 @@ use crate::content::state::deferred_files;
 use crate::diagnosis::IoCause;
 use crate::interrupts::Abandoned;
 use crate::port::{CallId, Output, WRITE_BACK, syncs_mount};
+use crate::timers::Wake;
 
 /// A lease that an ordinary call ends after fewer inode changes cost more log entries than it saved.
 const USEFUL_CHANGES: u64 = 8;
@@ -52,7 +53,7 @@ pub(crate) fn admit(
     } else if layer.leases.is_abandoning() && !matches!(call, Call::ReleaseDir { .. }) {
         Err(Miss::Retry)
     } else if layer.is_enabled(cx) {
-        answer(layer, cx, id, &call)
+        await_turn(layer, cx, &call).and_then(|()| answer(layer, cx, id, &call))
     } else {
         ownership::close_all(layer, cx);
         Err(Miss::Ordinary)
@@ -116,6 +117,32 @@ fn take_loss(layer: &Deferral, cx: &mut ContentContext<'_>, call: &Call) -> Opti
     let error = error.or(layer.lost.contains(ino).then_some(FsError::Io))?;
     deferred_files::mark_reported(cx.files, *ino, *handle);
     Some(error)
+}
+
+/// Holds a call that would queue a change while another region has the turn.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "other calls seldom queue a change"
+)]
+fn await_turn(layer: &mut Deferral, cx: &mut ContentContext<'_>, call: &Call) -> Result<(), Miss> {
+    let ino = match call {
+        Call::Make { dir: ino, .. }
+        | Call::Create { dir: ino, .. }
+        | Call::Unlink { dir: ino, .. }
+        | Call::RemoveDir { dir: ino, .. }
+        | Call::Rename { dir: ino, .. }
+        | Call::Link { to_dir: ino, .. }
+        | Call::SetAttr { ino, .. }
+        | Call::SetXattr { ino, .. } => *ino,
+        Call::Flush { ino, .. } if layer.inodes.has_buffer(*ino) => *ino,
+        _ => return Ok(()),
+    };
+    let region = cx.regions.meta_group(ino);
+    let Some(end) = layer.turns.wait_until(region, cx.env.now.mono) else {
+        return Ok(());
+    };
+    cx.env.timers.set(end, Wake::Deferred);
+    Err(Miss::Retry)
 }
 
 #[expect(

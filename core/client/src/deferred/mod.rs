@@ -8,6 +8,7 @@
 //! | `driver` | sends the queue, handles responses, and reports a loss |
 //! | `rescue` | copies the queue to the keeper, and rebuilds it after a crash |
 //! | `gate` | decides whether a call is answered, held or passed on |
+//! | `turns` | orders concurrent calls by region |
 //! | `names`, `files` | local answers |
 //! | `ahead` | requests leases ahead of a tree walk |
 //! | `ownership` | takes over directories and inodes, and gives them up |
@@ -26,3 +27,4 @@ mod ownership;
 mod queue;
 pub(super) mod rescue;
 pub(super) mod state;
+mod turns;

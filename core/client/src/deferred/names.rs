@@ -151,10 +151,8 @@ pub(super) fn make(
 ) -> Result<Attr, Miss> {
     let (context, kind) = (cx.env.context(id), new.kind);
     let is_dir = kind == FileKind::Directory;
-    // The ordinary path spreads the top level over the regions.
-    let is_scattered = is_dir && cx.metadata.hints.paths.root == Some(dir);
     let may_be_refused = new.is_privileged() || new.target.len() > SYMLINK_BYTES_MAX;
-    if context.temporary || is_scattered || may_be_refused {
+    if context.temporary || may_be_refused {
         return Err(Miss::Ordinary);
     }
     let (parent, None) = resolve(layer, cx, id, (dir, name))? else {

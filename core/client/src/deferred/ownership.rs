@@ -212,7 +212,9 @@ pub(super) fn enqueue(
     if !keeps_xattrs(&RequestBody::MetaOp(change.to_op())) {
         cx.metadata.views.forget_xattrs(&views);
     }
+    let region = cx.regions.group_at(change.place());
     layer.queue.push(TimedChange { time, change }, views, now);
+    layer.turns.note(region, layer.queue.last(), now);
 }
 
 /// Moves a new file's buffered content into the queue. Later writes take the ordinary path.

@@ -17,6 +17,7 @@ use super::inodes::Inodes;
 use super::lease_credits::LeaseCredits;
 use super::leases::Leases;
 use super::queue::Queue;
+use super::turns::Turns;
 use crate::content::state::context::ContentContext;
 use crate::env::Env;
 use crate::port::CallId;
@@ -56,6 +57,7 @@ pub(super) enum Miss {
 #[derive(Debug, Default)]
 pub(crate) struct Deferral {
     pub(super) queue: Queue,
+    pub(super) turns: Turns,
     pub(super) leases: Leases,
     pub(super) credits: LeaseCredits,
     pub(super) inodes: Inodes,

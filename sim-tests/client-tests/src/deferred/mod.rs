@@ -2,6 +2,7 @@
 
 mod crashes;
 mod losses;
+mod turns;
 mod walks;
 
 use std::time::Duration;

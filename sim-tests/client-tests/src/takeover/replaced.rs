@@ -185,7 +185,8 @@ fn a_container_is_fenced_on_request_even_if_it_wrote_nothing() {
         ..Config::two_mounts(Level::BASE)
     });
     let dir = bed.mkdir("work");
-    bed.cluster.call_on(OTHER, fsync(dir, None)).unwrap();
+    // The other mount commits that, and returns the directory's lease.
+    bed.cluster.pass_millis(3000);
     let container = ProgramId::of_container(&"ab".repeat(32)).unwrap();
     let (server, bystander) = (bed.spawn(&[container]), bed.spawn(&[]));
     for number in 0..20 {
