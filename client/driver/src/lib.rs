@@ -596,7 +596,7 @@ impl Inner {
                 Output::Refused { volume } if self.mounted.is_none() => {
                     let volume = String::from_utf8_lossy(&volume);
                     if writer::is_fenced(&self.client) {
-                        tracing::error!(%volume, "this mount is fenced: it lost its exclusive volume while it was disconnected; all calls fail until it is mounted again");
+                        tracing::error!(%volume, "this mount is fenced: while it was disconnected, it lost its exclusive volume or an operator released it; all calls fail until it is mounted again");
                     } else {
                         tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
                     }
