@@ -13,7 +13,7 @@ use super::{Context, Inode};
 use crate::mask::Mask;
 use crate::pages::Job;
 use crate::port::Access;
-use crate::ranges::{Ranges, intersection};
+use crate::ranges::{Ranges, intersection, overlap};
 use crate::waiter::{Needs, Waiter};
 
 /// A request that was queued during an upgrade arrives within this time.
@@ -29,6 +29,8 @@ pub(super) struct LastPage {
     beyond_end: Option<Range<u64>>,
     /// See [`crate::Permit::was_end_zeroed`].
     was_zeroed: bool,
+    /// The part of a page that a refresh has cut off meanwhile. The kernel may zero it after its size has grown again.
+    cut: Range<u64>,
     /// Until then, the same may have happened under an earlier process.
     inherited_until: Instant,
 }
@@ -44,7 +46,8 @@ impl LastPage {
     }
 
     /// The kernel truncates its cache without the inode's lock, so a write may have copied its bytes by then.
-    pub(super) fn on_lowered(&mut self) {
+    pub(super) fn on_lowered(&mut self, cut: Range<u64>) {
+        self.cut = cut;
         self.was_zeroed |= !planted!("truncated_request_unnoticed");
     }
 
@@ -61,6 +64,9 @@ impl<T> Inode<T> {
     /// No write is under way whose bytes were zeroed. A refresh may still truncate the page under the next one.
     pub(super) const fn forget_zeroed_end(&mut self) {
         self.last_page.was_zeroed &= self.size.is_refreshing();
+        if !self.last_page.was_zeroed {
+            self.last_page.cut = 0..0;
+        }
         self.last_page.inherited_until = Instant(0);
     }
 
@@ -104,7 +110,12 @@ impl<T> Inode<T> {
         let hole = |end| Mask::zeroed(end..range.start.min(self.pages.round_up(end)));
         stale.extend(self.last_page.outdated_end.take().map(hole));
         let kernel = self.assumed_size();
-        let bytes = intersection(range, &(kernel.low..self.pages.round_up(kernel.high)));
+        let cut = &self.last_page.cut;
+        let start = match self.last_page.was_zeroed && overlap(cut, range) {
+            true => kernel.low.min(cut.start),
+            false => kernel.low,
+        };
+        let bytes = intersection(range, &(start..self.pages.round_up(kernel.high)));
         let may_be_dirty = || self.can_dirty() && self.pages.may_be_valid(&bytes);
         let is_exposed = !is_direct
             && !bytes.is_empty()

@@ -173,7 +173,7 @@ impl<T> Inode<T> {
         let size = self.content.map_or(size, |content| content.size);
         self.permissions = self.content.map(|content| content.permissions);
         if self.size.settled().high > size {
-            self.last_page.on_lowered();
+            self.last_page.on_lowered(size..self.pages.round_up(size));
         }
         let permit = Permit {
             size: Some(self.size.lower(cx.now, size)),

@@ -473,6 +473,19 @@ fn a_short_read_does_not_wait_for_the_size_of_an_ignored_refresh() {
     assert!(permit(actions, "fill").is_some());
 }
 
+/// The refreshing thread truncates the cache without the inode's lock, and may get to that late.
+#[test]
+fn a_write_is_checked_for_zeros_from_the_size_of_a_running_refresh() {
+    let mut file = Script::open(100, MODE);
+    (file.size, file.generation) = (10, 2);
+    assert!(matches!(file.send(Event::Polled)[..], [Action::Refresh]));
+    file.send(Event::Report(caller(2), Report::Refresh(10), "refresh"));
+    file.begin(1, Access::Truncate(20));
+    file.size = 20;
+    file.finish(1, Outcome::Done(0), "truncate");
+    assert_eq!(file.begin(2, write(0..30, false)).exposed, Some(10..30));
+}
+
 /// It holds the write-back of a mapping until its thread wakes up.
 #[test]
 fn a_drain_waits_for_a_truncation_that_keeps_the_size() {
