@@ -126,7 +126,7 @@ const DATABASES: &[Server] = &[
 ];
 
 /// Linters from PyPI, pinned for the same reason.
-const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
+const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.9"), ("mypy", "2.5.0")];
 /// Debian packages that the linters and the acceptance runner need.
 const PACKAGES: &[&str] = &["iproute2", "python3-venv", "shellcheck"];
 
