@@ -20,7 +20,7 @@ jobs:
     container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
 
