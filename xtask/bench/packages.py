@@ -18,6 +18,8 @@ DEBIAN = {
     "postgresql": ["postgresql"],
     "mariadb": ["mariadb-server", "sysbench"],
     "dokuwiki": ["dokuwiki", "php-cli"],
+    "rsync": ["rsync"],
+    "pip": ["python3-pip"],
     "perf": ["linux-perf"],
     "ext4": ["e2fsprogs"],
     "btrfs": ["btrfs-progs"],

@@ -15,7 +15,7 @@ from .options import executable, pattern, positive, setting
 from .profiles import PARAMETERS, PROFILES, Profile
 from .results import Results
 from .watchdog import time_limit
-from .workloads import STEPS
+from .workloads import STEPS, trees
 from .workloads.target import Setup, Target
 
 # The filesystems on which each step runs.
@@ -35,7 +35,7 @@ def add_options(parser: argparse.ArgumentParser, profile: str, deadline: float |
     parser.add_argument("--limit", type=positive, help="begin no step after so many seconds")
     parser.add_argument("--skip", type=pattern, help="a pattern for steps to leave out")
     parser.add_argument("--baseline", type=executable, metavar="BINARY", help="compare with this build of polyfs too")
-    parser.add_argument("--tree", type=Path, default=Path("/usr/include"), help="the source of the files of trees")
+    parser.add_argument("--tree", type=Path, default=trees.HEADERS, help="the source of the files of trees")
     parser.add_argument("--keep-caches", action="store_true", help="do not drop the machine's page cache before cold rows")
 
 

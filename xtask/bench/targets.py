@@ -29,6 +29,36 @@ class Figure:
     at_least: float | None = None
 
 
+@dataclass(frozen=True)
+class Goal:
+    """Alternatives for the first figure of a row of `topology`, on the default volume. One of them must be met."""
+
+    # Times as fast as the better of GlusterFS's columns.
+    ratio: float | None = None
+    # The share of ext4's speed.
+    of_ext4: float | None = None
+    at_most: float | None = None
+    # Another figure of the row.
+    at_least_figure: str | None = None
+
+
+TOPOLOGY = {
+    "sqlite-journal": Goal(2),
+    "create": Goal(3),
+    "web": Goal(1.5),
+    "dokuwiki": Goal(1.5),
+    "append": Goal(at_most=3),
+    "stat": Goal(at_most=3),
+    "tar": Goal(2),
+    "rsync": Goal(2),
+    "rm": Goal(2),
+    "chown": Goal(2),
+    "deferred": Goal(at_least_figure="siblings"),
+    "commit-copy": Goal(1.3),
+    "commit-tenant": Goal(1.3),
+    "pgbench": Goal(1.2, of_ext4=0.85),
+    "pgbench-copy": Goal(1.2, of_ext4=0.85),
+}
 RATIOS = {
     "pgbench": Ratio("pgbench, 4 clients", "pgbench", "pgbench -c 4 (TPC-B)", 2),
     "fsync": Ratio("4 KiB overwrite and fsync", "commit1", "fio rand write 4K fsync=1, 1 job", 2),

@@ -33,7 +33,7 @@ class Place:
         return max(4, int(count * self.scale))
 
     def tree(self, count: int) -> trees.Tree:
-        return trees.make(self.scratch, Path("/usr/include"), count)
+        return trees.make(self.scratch, trees.HEADERS, count)
 
 
 def settle() -> None:

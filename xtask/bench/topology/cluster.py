@@ -12,6 +12,7 @@ from pathlib import Path
 from ..commands import Failure, run, wait_until
 from ..filesystems.base import Filesystem
 from ..filesystems.cephfs import CephFs
+from ..filesystems.ext4 import Ext4
 from ..filesystems.glusterfs import GlusterFs
 from ..filesystems.polyfs import HTTP_PORT, PolyFs
 from .files import commit, fill, opened
@@ -21,6 +22,7 @@ from .profile import Profile
 Figures = dict[str, float]
 DATABASE_COLUMN = "polyfs-database"
 POLYFS_COLUMNS = ("polyfs", DATABASE_COLUMN)
+LOCAL_COLUMN = "ext4"
 PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {
     "glusterfs": GlusterFs,
     "glusterfs-db": partial(GlusterFs, group="db-workload"),
@@ -37,6 +39,8 @@ def create_filesystem(name: str, round_number: int, home: Path, binary: Path) ->
     label = f"{name}-{round_number}"
     if name in PEERS:
         return PEERS[name](label, home, NETWORK)
+    if name == LOCAL_COLUMN:
+        return Ext4(label, home, f"{NETWORK}.{NUMBERS[1]}")
     database = "database" if name == DATABASE_COLUMN else None
     return PolyFs(label, home, binary, NETWORK, has_secret=True, has_metrics=True, database=database)
 
@@ -53,8 +57,8 @@ def database_leaders(polyfs: PolyFs) -> set[int]:
     return {number_of(node["address"]) for node in status["nodes"] if node["id"] in volume["placement"]["leaders"]}
 
 
-def next_host(number: int) -> int:
-    return number % len(NUMBERS) + 1
+def next_host(number: int, steps: int = 1) -> int:
+    return (number - 1 + steps) % len(NUMBERS) + 1
 
 
 class Cluster:
@@ -71,8 +75,6 @@ class Cluster:
         filesystem, syncs = self.filesystem, self.hosts.syncs()
         filesystem.enter = {server: enter_server(number_of(address)) for server, address in filesystem.hosts.items()}
         filesystem.start_servers()
-        if self.hosts.syncs() == syncs:
-            raise Failure("the servers' syncs are not intercepted; use a dynamically linked binary")
         if isinstance(filesystem, PolyFs):
             wait_until("the regions' leaders", lambda: sum(leaders(filesystem).values()) > len(NUMBERS))
             led = leaders(filesystem)
@@ -81,6 +83,8 @@ class Cluster:
             self.host = next_host(number_of(filesystem.hosts[filesystem.active_mds()]))
         filesystem.enter["mount"] = enter(self.host)
         filesystem.mount(filesystem.point)
+        if self.hosts.syncs() == syncs:
+            raise Failure("the servers' syncs are not intercepted; use a dynamically linked binary")
         # Leaders that start on this host by chance would not stay there.
         self.attract_leaders(STEADY_WRITER_SECONDS)
 
@@ -108,6 +112,37 @@ class Cluster:
         self.inputs.clear()
         self.filesystem.recover()
 
+    def remount(self) -> None:
+        """Afterwards, calls show what the servers have. GlusterFS may still send a closed file, so this waits for it."""
+        self.hosts.settle()
+        self.filesystem.remount()
+
+    def start_cold(self) -> None:
+        self.remount()
+        # A new mount takes a moment to find the servers on its own host.
+        time.sleep(self.profile.warm_up_s)
+
+    @contextlib.contextmanager
+    def deferring(self) -> Iterator[None]:
+        """PolyFS's default volume defers its metadata in this block. A database volume always does."""
+        polyfs = self.filesystem
+        if not isinstance(polyfs, PolyFs) or polyfs.database:
+            yield
+            return
+        mode = next(it["metadata"] for it in polyfs.status()["volumes"] if it["name"] == "default")
+        try:
+            polyfs.set_metadata("deferred")
+            yield
+        finally:
+            polyfs.set_metadata(mode)
+        self.remount()
+
+    def incoherent_percent(self, count: int, total: int, what: str) -> float:
+        """The peers may cache for a fixed time, but PolyFS promises coherence, so it fails unless the count is 0."""
+        if count and isinstance(self.filesystem, PolyFs):
+            raise Failure(f"{count} of {total} {what}")
+        return 100 * count / total
+
     def new_directory(self) -> Path:
         directory = Path(tempfile.mkdtemp(dir=self.filesystem.point))
         directory.chmod(0o755)
@@ -123,8 +158,8 @@ class Cluster:
         return self.inputs[name]
 
     @contextlib.contextmanager
-    def second_mount(self, *, has_own_volume: bool = False) -> Iterator[Path]:
-        """A mount on another host. Only PolyFS gets a further volume."""
+    def second_mount(self, *, has_own_volume: bool = False, steps: int = 1) -> Iterator[Path]:
+        """A mount on another host, `steps` after that of the first. Only PolyFS gets a further volume."""
         filesystem = self.filesystem
         point = Path(tempfile.mkdtemp(dir=filesystem.point.parent))
         options = []
@@ -133,7 +168,7 @@ class Cluster:
             run(*filesystem.command("volume", "create", volume))
             options = ["--volume", volume]
         try:
-            filesystem.enter["mount"] = enter(next_host(self.host))
+            filesystem.enter["mount"] = enter(next_host(self.host, steps))
             filesystem.mount(point, *options)
         finally:
             filesystem.enter["mount"] = enter(self.host)
@@ -145,6 +180,10 @@ class Cluster:
 
     def slow_links(self) -> contextlib.AbstractContextManager[None]:
         return self.hosts.slowed(self.profile.round_trip_ms, self.profile.sync_ms, self.profile.slow_mbit)
+
+    def copy_limit_mbit(self) -> int | None:
+        """A local disk has no link that would limit a copy."""
+        return self.profile.slow_mbit if isinstance(self.filesystem, Ext4) else None
 
     def remote_requests(self) -> int | None:
         """How many requests the other hosts have served, if the filesystem reports it."""

@@ -20,12 +20,14 @@ class Copied:
         return {"copy": self.size / self.seconds / 1e6}
 
 
-def copy(directory: Path, seconds: float) -> Copied:
-    """Writes a new file for so long, and then syncs it. The file stays, since deleting it would disturb the next row."""
-    began, size = time.monotonic(), 0
+def copy(cluster: Cluster, directory: Path) -> Copied:
+    """Writes a new file for `copy_s`, and then syncs it. The file stays, since deleting it would disturb the next row."""
+    began, size, megabits = time.monotonic(), 0, cluster.copy_limit_mbit()
     with opened(directory / f"copy{time.monotonic_ns()}", os.O_CREAT | os.O_WRONLY) as file:
-        while time.monotonic() - began < seconds:
+        while time.monotonic() - began < cluster.profile.copy_s:
             size += os.write(file, DATA)
+            if megabits:
+                time.sleep(max(0, began + size * 8e-6 / megabits - time.monotonic()))
         os.fsync(file)
         return Copied(size, time.monotonic() - began)
 
@@ -39,7 +41,7 @@ def alone(cluster: Cluster) -> Figures:
     directory = cluster.new_directory()
     with cluster.slow_links():
         before = cluster.hosts.sent_bytes()
-        copied = copy(directory, cluster.profile.copy_s)
+        copied = copy(cluster, directory)
         cluster.hosts.settle()
     return copied.figures() | busiest_link(cluster, before, copied)
 
@@ -50,7 +52,7 @@ def commit_beside(cluster: Cluster, directory: Path) -> Figures:
     with opened(small) as file, cluster.slow_links(), ThreadPoolExecutor(1) as pool:
         commit(file, [0])
         before = cluster.hosts.sent_bytes()
-        copying = pool.submit(copy, directory, cluster.profile.copy_s)
+        copying = pool.submit(copy, cluster, directory)
         while not times or not copying.done():
             times.append(milliseconds(lambda: commit(file, [0])))
     copied = copying.result()

@@ -188,7 +188,7 @@ class Database:
                     return measure_with_account(cluster, transactions)
                 before, began = transactions(), time.monotonic()
                 if has_copy:
-                    figures = copy(directory, profile.copy_s).figures()
+                    figures = copy(cluster, directory).figures()
                 else:
                     time.sleep(profile.load_s)
                 return {"tps": (transactions() - before) / (time.monotonic() - began)} | figures

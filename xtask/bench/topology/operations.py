@@ -6,11 +6,11 @@ import itertools
 import mmap
 import os
 import statistics
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from ..commands import Failure
 from ..workloads import sqlite_inserts
 from .cluster import Cluster, Figures
 from .files import DATA, KIB, MIB, PAGE, commit, fill, milliseconds, opened
@@ -88,9 +88,7 @@ def direct(cluster: Cluster) -> Figures:
 def reads_between_commits(cluster: Cluster) -> Figures:
     """A read counts as remote if its host receives at least its size meanwhile."""
     path, size = large_file(cluster), 8 * KIB
-    cluster.filesystem.remount()
-    # A new mount takes a moment to find the servers on its own host.
-    time.sleep(cluster.profile.warm_up_s)
+    cluster.start_cold()
     times, remote = [], 0
 
     def read(offset: int) -> float:
@@ -127,14 +125,17 @@ def web_requests(cluster: Cluster) -> Figures:
         (first / script).write_bytes(DATA[: 10 * KIB])
     (first / "log").write_bytes(DATA[: 8 * KIB])
     cluster.filesystem.remount()
+    session, stale = b"", []
 
     def request(root: Path) -> None:
+        nonlocal session
         for script in scripts:
             (root / script).stat()
         with opened(root / "session", os.O_CREAT | os.O_RDWR) as file:
             fcntl.flock(file, fcntl.LOCK_EX)
-            os.pread(file, len(PAGE), 0)
-            os.pwrite(file, os.urandom(500), 0)
+            stale.append(os.pread(file, len(PAGE), 0) != session)
+            session = os.urandom(500)
+            os.pwrite(file, session, 0)
         with opened(root / "log", os.O_WRONLY | os.O_APPEND) as file:
             os.write(file, DATA[:100])
 
@@ -145,7 +146,34 @@ def web_requests(cluster: Cluster) -> Figures:
         before, turns = cluster.remote_requests(), itertools.cycle(roots)
         times = [milliseconds(lambda: request(next(turns))) for _ in range(cluster.profile.repeats)]
         after = cluster.remote_requests()
-    figures = {"ms": statistics.mean(times)}
+    percent = cluster.incoherent_percent(sum(stale), len(stale), "requests read an old session")
+    figures = {"ms": statistics.mean(times), "stale": percent}
     if before is not None and after is not None:
         figures["requests"] = (after - before) / len(times)
     return figures
+
+
+def appends(cluster: Cluster) -> Figures:
+    """In each turn, all three hosts append a line to one open file at once. The first turn warms up."""
+    log = cluster.new_directory() / "log"
+    log.write_bytes(header := DATA[: 8 * KIB])
+    cluster.remount()
+    lines = [[f"host {host} turn {turn}".ljust(99).encode() for host in range(3)] for turn in range(1 + cluster.profile.repeats)]
+
+    def append(file: int, line: bytes) -> float:
+        return milliseconds(lambda: os.write(file, line + b"\n"))
+
+    with contextlib.ExitStack() as stack:
+        points = [cluster.filesystem.point, *(stack.enter_context(cluster.second_mount(steps=it)) for it in (1, 2))]
+        # Closed files must reach the servers before their mounts end.
+        stack.callback(cluster.hosts.settle)
+        files = [stack.enter_context(opened(it / log.parent.name / log.name, os.O_WRONLY | os.O_APPEND)) for it in points]
+        with cluster.fast_links(), ThreadPoolExecutor(len(files)) as pool:
+            _, *turns = [list(pool.map(append, files, of_turn)) for of_turn in lines]
+    cluster.remount()
+    content, written = log.read_bytes(), list(itertools.chain(*lines))
+    found = content[len(header) :].splitlines()
+    lost = cluster.incoherent_percent(len(set(written) - set(found)), len(written), "appended lines are missing")
+    if not content.startswith(header) or len(found) > len(written):
+        raise Failure("the appends damaged the start of the file, or wrote a line twice")
+    return {"ms": statistics.mean(itertools.chain(*turns)), "lost": lost}

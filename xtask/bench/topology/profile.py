@@ -21,6 +21,9 @@ class Profile:
     warm_up_s: int = 2
     checkpoint_s: int = 3
     file_mib: int = 128
+    tree_files: int = 300
+    # The files in each directory of `stat` and `deferred`.
+    directory_files: int = 100
     pg_scale: int = 8
     mariadb_rows: int = 400_000
     buffers_mib: int = 32
@@ -31,6 +34,17 @@ PROFILES = {
     "quick": Profile(),
     "full": Profile(rounds=3, repeats=100, load_s=60, copy_s=60, warm_up_s=10, checkpoint_s=15, timeout_s=600),
     # Only shows that the harness works.
-    "smoke": Profile(repeats=2, load_s=1, copy_s=1, warm_up_s=1, checkpoint_s=1, file_mib=32, pg_scale=1, mariadb_rows=10_000),
+    "smoke": Profile(
+        repeats=2,
+        load_s=1,
+        copy_s=1,
+        warm_up_s=1,
+        checkpoint_s=1,
+        file_mib=32,
+        tree_files=12,
+        directory_files=4,
+        pg_scale=1,
+        mariadb_rows=10_000,
+    ),
 }
 PARAMETERS = [parameter.name for parameter in fields(Profile)]

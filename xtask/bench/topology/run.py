@@ -1,4 +1,4 @@
-"""Runs databases and copies on three emulated hosts, with network and sync delays.
+"""Runs databases, everyday programs and copies on three emulated hosts, with network and sync delays.
 
 In each round, the filesystems run one after another on the same links, each as a new cluster. It fails if a row cannot be
 measured, not if it is slow.
@@ -15,7 +15,15 @@ from ..commands import Failure, progress
 from ..options import setting, some_of
 from ..results import save
 from ..watchdog import time_limit
-from .cluster import PEERS, POLYFS_COLUMNS, Cluster, Figures, create_filesystem
+from . import verdicts
+from .cluster import (
+    LOCAL_COLUMN,
+    PEERS,
+    POLYFS_COLUMNS,
+    Cluster,
+    Figures,
+    create_filesystem,
+)
 from .hosts import Hosts
 from .profile import PARAMETERS, PROFILES
 from .rows import ROWS
@@ -28,7 +36,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--peers", type=some_of(PEERS), default=list(PEERS), help=", ".join(PEERS))
     columns = parser.add_mutually_exclusive_group()
     columns.add_argument("--polyfs", type=some_of(POLYFS_COLUMNS), default=list(POLYFS_COLUMNS), help=", ".join(POLYFS_COLUMNS))
-    columns.add_argument("--no-polyfs", action="store_true", help="measure only the peers")
+    columns.add_argument("--no-polyfs", action="store_true", help="leave out PolyFS's columns")
+    parser.add_argument("--no-ext4", action="store_true", help="leave out the local disk")
     for name in PROFILES:
         parser.add_argument(f"--{name}", dest="profile", action="store_const", const=name, help=f"use the {name} profile")
     parser.add_argument(
@@ -68,13 +77,14 @@ def measure_rows(cluster: Cluster, rows: list[str]) -> Iterator[tuple[str, Figur
 
 
 def measure(table: Table, options: argparse.Namespace) -> None:
-    names = options.peers if options.no_polyfs else [*options.polyfs, *options.peers]
+    names = [*([] if options.no_polyfs else options.polyfs), *options.peers, *([] if options.no_ext4 else [LOCAL_COLUMN])]
     rows = [row for row in ROWS if row in options.rows]
     # By filesystem and row. Each replaces the table's cell at its first outcome.
     cells = {name: {row: Cell() for row in rows if ROWS[row].runs_on(name)} for name in names}
     if not any(cells.values()):
         raise Failure("the options leave nothing to measure")
-    home = sandbox.enter(options.disk, [name.removesuffix("-db") for name in names] + [ROWS[row].needs for row in rows])
+    needs = [name.removesuffix("-db") for name in names] + [ROWS[row].needs for row in rows]
+    home = sandbox.enter(options.disk, needs + ([] if options.no_ext4 else ["bindfs"]))
     hosts, scratch, began = Hosts(home / "mnt"), home / "scratch", time.monotonic()
     scratch.mkdir()
     for number, name in itertools.product(range(1, table.profile.rounds + 1), names):
@@ -102,6 +112,6 @@ def main(options: argparse.Namespace) -> bool:
         table = Table(replace(PROFILES[options.profile or "quick"], **dict(options.set)))
     if not options.report:
         measure(table, options)
-    print(table.render(), *table.failures(), sep="\n")
+    print(table.render(), *verdicts.render(table), *table.failures(), sep="\n\n")
     page.publish("topology", table.render(), options)
     return bool(table.failures())

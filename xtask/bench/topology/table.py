@@ -19,6 +19,7 @@ HEADINGS = {
     "glusterfs": "GlusterFS",
     "glusterfs-db": "GlusterFS tuned",
     "cephfs": "CephFS",
+    "ext4": "local ext4",
 }
 # The cost of one transaction.
 ACCOUNT_UNITS = {
@@ -35,15 +36,19 @@ ACCOUNT_UNITS = {
 UNITS = {
     "tps": "transactions/s",
     "ms": "ms",
+    "us": "µs",
+    "top_level": "files/s in top-level directories",
+    "siblings": "files/s under one parent",
     "worst": "worst ms",
     "syncs": "serial syncs",
     "remote": "% over the network",
     "requests": "remote requests",
     "stale": "% stale views after an edit",
+    "lost": "% of the appends lost",
     "copy": "MB/s of the copy",
     "copies": "copies on the busiest link",
 } | ACCOUNT_UNITS
-HIGHER_IS_BETTER = ("tps", "copy")
+HIGHER_IS_BETTER = ("tps", "top_level", "siblings", "copy")
 
 
 def rounded(figure: str, value: float) -> str:

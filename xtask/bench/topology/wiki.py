@@ -13,7 +13,6 @@ from urllib.parse import urlencode
 
 from .. import packages
 from ..commands import Failure, Word, wait_until
-from ..filesystems.polyfs import PolyFs
 from .cluster import Cluster, Figures, next_host
 from .databases import Program
 from .hosts import NETWORK, enter
@@ -156,7 +155,5 @@ def requests(cluster: Cluster) -> Figures:
                 browser.timed(page, "edit")
                 browser.save(page, 2)
                 stale += not browser.view(page, 2)
-    # The peers may cache attributes for a fixed time, but PolyFS promises coherence.
-    if stale and isinstance(cluster.filesystem, PolyFs):
-        raise Failure(f"the other host showed the old page after {stale} of {len(edited)} edits")
-    return {"ms": statistics.mean(browser.times_ms), "stale": 100 * stale / len(edited)}
+    percent = cluster.incoherent_percent(stale, len(edited), "edits left the old page on the other host")
+    return {"ms": statistics.mean(browser.times_ms), "stale": percent}

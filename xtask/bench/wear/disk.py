@@ -3,21 +3,19 @@
 from pathlib import Path
 
 from ..commands import run
+from ..filesystems.ext4 import create_image
 
 Counts = dict[str, float]
-# Lazy initialisation would write during the measurement.
-MKFS_OPTIONS = {"ext4": ["-m0", "-b4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"], "btrfs": []}
 SECTOR_BYTES = 512
 
 
 class Disk:
-    """The image is sparse. The kernel frees the loop device when the last mount of it ends."""
+    """The kernel frees the loop device when the last mount of it ends."""
 
     def __init__(self, point: Path, kind: str) -> None:
         self.point, image = point, point.with_suffix(".img")
         point.mkdir()
-        run("truncate", "--size=16G", image)
-        run(f"mkfs.{kind}", "-q", *MKFS_OPTIONS[kind], image)
+        create_image(image, kind)
         run("mount", "-o", "loop", image, point)
         image.unlink()
         device = Path(run("findmnt", "--noheadings", "--output=SOURCE", point).strip())

@@ -4,6 +4,7 @@
  *
  * Each process has FILES files of SIZE bytes, in a subdirectory of its own or all in DIRECTORY. The processes start
  * together, and the time runs until the last has finished. `unlink` removes the names that `rename` has made.
+ * `restat` repeats `stat` for two seconds, so that it includes the renewal of caches that last one.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -21,9 +22,9 @@
 #include <time.h>
 #include <unistd.h>
 
-enum phase { CREATE, CREATESYNC, STAT, READ, RENAME, UNLINK, READDIR, READDIRSTAT, PHASES };
+enum phase { CREATE, CREATESYNC, STAT, READ, RENAME, UNLINK, READDIR, READDIRSTAT, RESTAT, PHASES };
 static const char *const NAMES[PHASES] = {
-    "create", "createsync", "stat", "read", "rename", "unlink", "readdir", "readdirstat",
+    "create", "createsync", "stat", "read", "rename", "unlink", "readdir", "readdirstat", "restat",
 };
 
 struct shared {
@@ -90,6 +91,12 @@ static void read_file(const char *path) {
 static long work(enum phase phase, const char *directory, int process, int files) {
     if (phase == READDIR || phase == READDIRSTAT)
         return list(directory, phase == READDIRSTAT);
+    if (phase == RESTAT) {
+        long count = 0;
+        for (double end = now() + 2; now() < end;)
+            count += work(STAT, directory, process, files);
+        return count;
+    }
     for (int number = 0; number < files; number++) {
         char path[PATH_MAX + 32], renamed[PATH_MAX + 32];
         struct stat status;

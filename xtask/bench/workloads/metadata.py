@@ -8,6 +8,14 @@ from ..commands import run
 from .target import Target
 
 
+def fsmeta(scratch: Path) -> Path:
+    """Compiles the program at its first use."""
+    program = scratch / "fsmeta"
+    if not program.exists():
+        run("cc", "-O2", "-o", program, Path(__file__).with_name("fsmeta.c"))
+    return program
+
+
 @dataclass(frozen=True)
 class Files:
     """`count` files of `size` bytes for each process."""
@@ -20,9 +28,7 @@ class Files:
     layout: str = "own"
 
     def measure(self, label: str, phase: str) -> None:
-        program = self.target.setup.scratch / "fsmeta"
-        if not program.exists():
-            run("cc", "-O2", "-o", program, Path(__file__).with_name("fsmeta.c"))
+        program = fsmeta(self.target.setup.scratch)
         measured = self.target.measure(program, self.directory, self.count, self.processes, self.size, self.layout, phase)
         self.target.record(f"meta {label} {phase}", float(measured.output), "ops/s", measured)
 

@@ -11,6 +11,7 @@ from ..commands import Failure, run
 
 GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.org", "-c", "safe.directory=*")
 FILE_BYTES_MAX = 1 << 20
+HEADERS = Path("/usr/include")
 
 
 @dataclass(frozen=True)
@@ -18,6 +19,8 @@ class Tree:
     # It contains the directory `tree`.
     tar: Path
     repository: Path
+    # The same directory, with a .git.
+    checkout: Path
 
 
 def walk(source: Path) -> Iterator[Path]:
@@ -26,21 +29,27 @@ def walk(source: Path) -> Iterator[Path]:
         yield from (Path(directory, name) for name in sorted(names))
 
 
-def make(scratch: Path, source: Path, count: int) -> Tree:
-    """The first `count` files of `source`, each directory before its subdirectories. Later calls reuse the result."""
-    base = scratch / f"tree-{count}"
-    tree = Tree(base / "tree.tar", base / "tree.git")
-    if tree.repository.exists():
-        return tree
-    small = (path for path in walk(source) if not path.is_symlink() and path.is_file() and path.stat().st_size <= FILE_BYTES_MAX)
+def choose(source: Path, count: int, suffix: str = "") -> list[Path]:
+    """The first `count` files of `source` with this suffix, each directory before its subdirectories."""
+    named = (path for path in walk(source) if path.name.endswith(suffix))
+    small = (path for path in named if not path.is_symlink() and path.is_file() and path.stat().st_size <= FILE_BYTES_MAX)
     chosen = list(itertools.islice(small, count))
     if len(chosen) < count:
-        raise Failure(f"{source} has only {len(chosen)} of {count} files; choose another with --tree")
-    for path in chosen:
-        copy = base / "tree" / path.relative_to(source)
+        raise Failure(f"{source} has only {len(chosen)} of {count} files; lower tree_files, or choose another with --tree")
+    return chosen
+
+
+def make(scratch: Path, source: Path, count: int) -> Tree:
+    """A tree of `count` files of `source`. Later calls reuse the result."""
+    base = scratch / f"tree-{count}"
+    tree = Tree(base / "tree.tar", base / "tree.git", base / "tree")
+    if tree.repository.exists():
+        return tree
+    for path in choose(source, count):
+        copy = tree.checkout / path.relative_to(source)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, copy)
     run("tar", "-C", base, "-cf", tree.tar, "tree")
     for words in (["init"], ["add", "--all"], ["commit", "-m", "tree"], ["clone", "--bare", ".", str(tree.repository)]):
-        run(*GIT, *words, cwd=base / "tree")
+        run(*GIT, *words, cwd=tree.checkout)
     return tree
