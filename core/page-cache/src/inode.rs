@@ -63,7 +63,7 @@ pub(crate) struct Inode<T> {
     content: Option<Content>,
     /// The size has changed without a local request, and no notification has started since.
     is_unannounced: bool,
-    /// The size after the latest such change.
+    /// The size after the latest such change, or after another mount's write.
     foreign_size: u64,
     /// The permissions in the latest reply that the kernel had no reason to ignore.
     permissions: Option<(u16, u32, u32)>,

@@ -30,6 +30,8 @@ impl<T> Inode<T> {
                 self.accesses.on_shrunk(before.size);
             }
             if is_stale {
+                // Another mount may have written below the end of a local write that has yet to return.
+                self.foreign_size = content.size;
                 self.drop_all(cx);
             }
         }

@@ -341,6 +341,7 @@ impl File {
                 let page = world.grab_page(end).await;
                 let part = end..range.end.min(page.range().end);
                 end = part.end;
+                inode.copied_to.set(end);
                 world.mapping.note_buffered_write(&page);
                 page.appended_at
                     .set(write.offset.is_none().then_some(part.start));
@@ -385,6 +386,7 @@ impl File {
             done = end;
         }
         inode.extend(if done > range.start { done } else { 0 });
+        inode.copied_to.set(0);
         inode.is_unstable.set(false);
         done
     }

@@ -35,6 +35,8 @@ pub(crate) struct Inode {
     pub(crate) version: Cell<u64>,
     /// `FUSE_I_SIZE_UNSTABLE`
     pub(crate) is_unstable: Cell<bool>,
+    /// The end of the bytes that the running buffered write has copied into the cache, or 0.
+    pub(crate) copied_to: Cell<u64>,
     /// `i_rwsem`
     pub(crate) lock: Cell<bool>,
     /// The direct writes that share that lock.

@@ -257,6 +257,19 @@ fn a_fill_behind_a_local_write_waits_for_the_raise_beside_an_invalidation() {
     assert!(permit(file.send(Event::Raised), "fill").is_some());
 }
 
+/// The kernel ignores attributes until the local write returns, and its old size would hide the other mount's bytes.
+#[test]
+fn a_read_waits_for_a_raise_over_another_mounts_write_into_local_growth() {
+    let mut file = Script::open(100, MODE);
+    file.begin(1, write(1000..1100, false));
+    file.size = 1100;
+    file.finish(1, Outcome::Done(100), "write");
+    let read = |name| Event::Report(caller(2), Report::Read(1100), name);
+    assert!(permit(file.send(read("before")), "before").is_some());
+    file.generation += 1;
+    assert!(permit(file.send(read("after")), "after").is_none());
+}
+
 /// Otherwise the reply to the rollback would extend the file, and the kernel would zero the cached bytes in between.
 #[test]
 fn the_size_is_raised_for_a_part_that_ends_after_another_has_failed() {

@@ -381,8 +381,9 @@ impl Programs {
     async fn store_beyond_end(&self, file: &File) {
         let (inode, end) = (&self.world.inode, self.size());
         let races = file.store(end, u8::MAX).await && self.has_conflicts.get() && inode.lock.get();
+        let extended = (self.world.client.borrow().size()).max(inode.copied_to.get());
         self.world.exclude_if(
-            races && (inode.size.get()..self.world.client.borrow().size()).contains(&end),
+            races && (inode.size.get()..extended).contains(&end),
             Race::StoreDuringExtension,
         );
     }
