@@ -16,7 +16,7 @@ use super::cluster::Cluster;
 use super::feature::Feature;
 use super::maintenance;
 use super::model::Edit;
-use super::scripted::check_reaching;
+use super::scripted::{check, check_reaching};
 use super::workload::{SEALABLE, SMALL, Workload};
 
 /// Covers the moves of all regions, and unsealing.
@@ -313,6 +313,28 @@ pub(super) async fn check_dropped(cluster: &Cluster) {
         }
         cluster.sleep_ms(1_000).await;
     }
+}
+
+/// A node keeps only the newest tombstones of pools.
+#[test]
+fn nodes_restart_after_many_pools_were_dropped() {
+    check(&[Feature::Volumes], 3, |workload| {
+        Box::pin(async {
+            let cluster = Rc::clone(&workload.cluster);
+            for number in 0..40 {
+                let (name, policy) = (
+                    format!("p{number}"),
+                    Policy::new(Replicas::All, None, false),
+                );
+                let volume = cluster.admin.create_with_policy(&name, policy).await;
+                cluster.admin.purge(volume.id).await;
+            }
+            check_dropped(&cluster).await;
+            cluster.bed.cut_power(&(0..3).collect()).await;
+            cluster.bed.restart_stopped();
+            cluster.settle().await;
+        })
+    });
 }
 
 #[test]

@@ -44,6 +44,10 @@ struct Known {
     leaders: SortedMap<(GroupId, u64), Life>,
     /// The highest vote that a replica granted.
     votes: SortedMap<(GroupId, ReplicaId), Promised>,
+    /// The replicas of pools that were seen on a store, until they are seen with a tombstone.
+    pooled: SortedSet<(StoreId, GroupId, ReplicaId)>,
+    /// Those with a tombstone. A node keeps only the newest tombstones of pools.
+    destroyed: SortedSet<(StoreId, GroupId, ReplicaId)>,
     /// How many grants each life of a node has told of.
     told: SortedMap<u64, u64>,
     /// The node on which a vote was granted last.
@@ -130,7 +134,11 @@ impl Laws {
             laws.0.lock().granted(life, granted, early);
         });
         let (laws, node, seen) = (self.clone(), node.clone(), seen.clone());
-        move || laws.0.lock().look_at_leaders(life, &node, &seen)
+        move || {
+            let mut known = laws.0.lock();
+            known.look_at_leaders(life, &node, &seen);
+            known.look_at_pools(&node);
+        }
     }
 }
 
@@ -159,6 +167,7 @@ impl Known {
         let is_missing = |(group, id): &(GroupId, ReplicaId)| {
             node.replica(*group).is_none_or(|held| held.id() < *id)
                 && !lost.contains_key(&(*group, *id))
+                && !self.destroyed.contains(&(node.store_id(), *group, *id))
                 && node.was_destroyed(*group, *id).is_ok_and(|was| !was)
         };
         let own = self
@@ -170,6 +179,30 @@ impl Known {
                 "replica {id} of {group} has voted, and is not there after a start of node {number}"
             ));
         }
+    }
+
+    fn look_at_pools(&mut self, node: &Node<SimRuntime>) {
+        let store = node.store_id();
+        for group in node.groups() {
+            let replica = group.replica();
+            let region = replica.state().descriptor();
+            // A replica has no descriptor until it has caught up.
+            if replica.group() != GroupId::MASTER
+                && region.is_none_or(|it| it.places.pool().is_some())
+            {
+                self.pooled.insert((store, replica.group(), replica.id()));
+            } else {
+                self.pooled.remove(&(store, replica.group(), replica.id()));
+            }
+        }
+        self.pooled.retain(|&(of, group, id)| {
+            let is_destroyed = of == store
+                && node.replica(group).is_none()
+                && node.was_destroyed(group, id).is_ok_and(|was| was);
+            self.destroyed
+                .extend(is_destroyed.then_some((of, group, id)));
+            !is_destroyed
+        });
     }
 
     fn granted(&mut self, life: Life, granted: &Granted, early: bool) {
