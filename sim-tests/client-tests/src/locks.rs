@@ -2,14 +2,15 @@
 
 use polyfs_client::port::CallId;
 use polyfs_schema::attr::FileKind;
+use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::RecallKind;
+use polyfs_schema::request::{MetaOp, RecallKind, RequestBody};
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Outcome, Reply};
 
 use crate::calls::{self, File, data, new_inode, opened, read, write};
-use crate::cluster::{Cluster, Config, ROOT};
+use crate::cluster::{Cluster, Config, Packet, ROOT};
 
 /// A mount, and the lock owner of a program on it.
 type Program = (usize, LockOwner);
@@ -233,4 +234,80 @@ fn a_hand_over_costs_two_entries() {
         "SQLite passes the delegation on"
     );
     assert_eq!(cost_of_turns(1), (80, 0), "a mutex needs none");
+}
+
+/// The entries of a close by the first program after `prepare`. The other mount must then be able to lock the range.
+fn cost_of_close(prepare: impl FnOnce(&mut Cluster, Ino)) -> usize {
+    let (mut cluster, ino) = shared_file();
+    let file = open(&mut cluster, 0, ino);
+    prepare(&mut cluster, ino);
+    cluster.trace.clear();
+    cluster.call(calls::flush(file, PROGRAMS[0].1)).unwrap();
+    let entries = cluster.trace.entries.len();
+    assert_eq!(try_lock(&mut cluster, ino, PROGRAMS[1]), Ok(Reply::Done));
+    entries
+}
+
+fn try_lock(cluster: &mut Cluster, ino: Ino, (mount, owner): Program) -> Outcome {
+    let lock = calls::range(0, 9, LockKind::Exclusive);
+    cluster.call_on(mount, calls::set_lock(ino, owner, lock, false))
+}
+
+#[test]
+fn close_releases_nothing_for_an_owner_without_locks() {
+    let unlocked = cost_of_close(|cluster, ino| {
+        lock(cluster, ino, PROGRAMS[0], LockKind::Exclusive);
+        unlock(cluster, ino, PROGRAMS[0]);
+    });
+    let refused = cost_of_close(|cluster, ino| {
+        lock(cluster, ino, PROGRAMS[1], LockKind::Shared);
+        let outcome = try_lock(cluster, ino, PROGRAMS[0]);
+        assert_eq!(outcome, Err(FsError::WouldBlock));
+    });
+    assert_eq!((unlocked, refused), (0, 0));
+}
+
+#[test]
+fn close_releases_what_an_unlock_has_left() {
+    let entries = cost_of_close(|cluster, ino| {
+        lock(cluster, ino, PROGRAMS[0], LockKind::Exclusive);
+        let part = calls::unlock(ino, PROGRAMS[0].1, 0, 8);
+        cluster.call(part).unwrap();
+    });
+    assert_eq!(entries, 1);
+}
+
+/// Locks, and starts an unlock whose requests are lost.
+fn start_lost_unlock(cluster: &mut Cluster, ino: Ino) -> CallId {
+    lock(cluster, ino, PROGRAMS[0], LockKind::Exclusive);
+    cluster.faults.drops =
+        Some(|body| matches!(body, RequestBody::MetaOp(MetaOp::Unlock { end: 9, .. })));
+    cluster.start(calls::unlock(ino, PROGRAMS[0].1, 0, 9))
+}
+
+#[test]
+fn close_releases_a_lock_whose_unlock_has_not_succeeded() {
+    let running = cost_of_close(|cluster, ino| _ = start_lost_unlock(cluster, ino));
+    let failed = cost_of_close(|cluster, ino| {
+        let id = start_lost_unlock(cluster, ino);
+        assert_eq!(cluster.finish(id), Err(FsError::Io));
+    });
+    assert_eq!((running, failed), (1, 1));
+}
+
+#[test]
+fn close_releases_a_lock_whose_grant_was_lost() {
+    for reloads in [false, true] {
+        let entries = cost_of_close(|cluster, ino| {
+            cluster.network.hold(Packet::is_response);
+            assert_eq!(try_lock(cluster, ino, PROGRAMS[0]), Err(FsError::Io));
+            cluster.network.take_held();
+            assert!(!cluster.locks(ino).is_empty(), "the region has granted it");
+            if reloads {
+                cluster.reload(0);
+            }
+            cluster.pass_millis(3000);
+        });
+        assert_eq!(entries, 1);
+    }
 }

@@ -155,7 +155,7 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             start,
             end,
         } => {
-            parts.locks.record_unlock((ino, owner), start, end);
+            parts.locks.begin_unlock(id, (ino, owner), start, end);
             parts.files.note_unlock(ino);
             parts.requests.try_parked();
             count_lock_call(parts, ino);
@@ -169,6 +169,7 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
 }
 
 /// Releases an owner's locks, then replies with `outcome`: once close(2) returns, another program must be able to lock.
+/// An owner that certainly holds none needs no request.
 pub(super) fn release_on_close(
     parts: &mut Parts,
     id: CallId,

@@ -89,7 +89,7 @@ fn abandon_lock_call(parts: &mut Parts, id: CallId, call: &Pending, error: FsErr
         abandoned.subjects.push(subject);
         abandoned.guards.push((ino, owner));
         // A late grant must end with close(2), even if the owner closed another descriptor while it waited.
-        parts.locks.add_owner(ino, owner);
+        parts.locks.mark_uncertain(ino, owner);
     }
     parts.locks.abandon_lock(id);
     abandon(parts, id, abandoned, error);

@@ -39,35 +39,48 @@ impl Default for OwnerLocks {
 /// The file locks of this mount's programs.
 #[derive(Debug, Default)]
 pub(crate) struct LockTable {
-    /// The owners that may hold locks, which close(2) must release.
+    /// The owners that have requested locks since they last closed the file.
     owners: SortedMap<(Ino, LockOwner), OwnerLocks>,
+    /// Those among them that may hold more than is recorded, because the outcome of a call is unknown.
+    uncertain: SortedSet<(Ino, LockOwner)>,
     /// Owners whose locks are being released, and their new lock calls: the kernel reuses an owner ID at once.
     releasing: SortedMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
     /// Running lock calls. One may be granted after its owner has closed another descriptor and released all it held.
     acquiring: SortedMap<CallId, (Ino, LockOwner, LockRange)>,
+    /// Running unlock calls. Their ranges are no longer recorded, but may still be held.
+    unlocking: SortedMap<CallId, (Ino, LockOwner)>,
     pub(crate) delegations: Delegations,
     /// Present while the locks of an ended session are being reclaimed.
     pub(crate) reclaim: Option<Reclaim>,
 }
 
 impl LockTable {
-    /// From now on close(2) releases this owner's locks.
-    pub(crate) fn add_owner(&mut self, ino: Ino, owner: LockOwner) {
+    /// The owner's next close(2) releases its locks, even if none is recorded.
+    pub(crate) fn mark_uncertain(&mut self, ino: Ino, owner: LockOwner) {
         self.owners.entry((ino, owner)).or_default();
+        self.uncertain.insert((ino, owner));
     }
 
-    /// Returns whether the owner may have held locks.
+    /// Returns whether the owner may hold locks, or get one from a running call.
     pub(crate) fn remove_owner(&mut self, ino: Ino, owner: LockOwner) -> bool {
-        self.owners.remove(&(ino, owner)).is_some()
+        let of = (ino, owner);
+        let Some(locks) = self.owners.remove(&of) else {
+            return false;
+        };
+        self.uncertain.remove(&of)
+            || !matches!(locks, OwnerLocks::Has(locks) if locks.is_empty())
+            || self.acquiring.values().any(|it| (it.0, it.1) == of)
+            || self.unlocking.values().any(|it| *it == of)
     }
 
     pub(crate) fn begin_lock(&mut self, id: CallId, ino: Ino, owner: LockOwner, lock: LockRange) {
-        self.add_owner(ino, owner);
+        self.owners.entry((ino, owner)).or_default();
         self.acquiring.insert(id, (ino, owner, lock));
     }
 
     pub(crate) fn abandon_lock(&mut self, id: CallId) {
         self.acquiring.remove(&id);
+        self.unlocking.remove(&id);
     }
 
     /// The running lock calls on the selected files.
@@ -158,6 +171,11 @@ impl LockTable {
 
     /// Records a granted lock when its call ends, or fails the call if the file's locks were lost.
     pub(crate) fn finish_call(&mut self, id: CallId, outcome: Outcome) -> Outcome {
+        if let Some((ino, owner)) = self.unlocking.remove(&id)
+            && outcome.is_err()
+        {
+            self.mark_uncertain(ino, owner);
+        }
         let Some((ino, owner, lock)) = self.acquiring.remove(&id) else {
             return outcome;
         };
@@ -167,14 +185,20 @@ impl LockTable {
         if outcome.is_ok()
             && let OwnerLocks::Has(locks) = self.owners.entry((ino, owner)).or_default()
         {
-            // Exceeding the limit is harmless: the owner is still recorded as holding locks.
-            let _ = locks.set((), lock);
+            if locks.set((), lock).is_err() {
+                // It exceeds the limit of ranges.
+                self.mark_uncertain(ino, owner);
+            }
+        } else if outcome != Err(FsError::WouldBlock) {
+            // A request that timed out may have been granted, and a cancelled call may have failed to undo its grant.
+            self.mark_uncertain(ino, owner);
         }
         outcome
     }
 
     /// Records an unlock when it starts: the owner no longer relies on the range, whatever the outcome.
-    pub(crate) fn record_unlock(&mut self, of: (Ino, LockOwner), start: u64, end: u64) {
+    pub(crate) fn begin_unlock(&mut self, id: CallId, of: (Ino, LockOwner), start: u64, end: u64) {
+        self.unlocking.insert(id, of);
         if let Some(OwnerLocks::Has(locks)) = self.owners.get_mut(&of) {
             locks.unlock((), start, end);
         }
@@ -215,6 +239,8 @@ impl LockTable {
                 OwnerLocks::Has(held.collect::<Vec<_>>().into())
             });
             self.owners.insert((ino, owner), locks);
+            // The record omits whether the predecessor was certain.
+            self.uncertain.insert((ino, owner));
         }
     }
 }
