@@ -16,6 +16,7 @@ use crate::content::calls::{barrier, handles, replies};
 use crate::content::leases::{grant, leaders};
 use crate::content::reads::prefetch;
 use crate::content::state::cache::Barrier;
+use crate::content::write_back::follow_up;
 use crate::deferred::gate;
 use crate::diagnosis::IoCause;
 use crate::ids::TaskId;
@@ -300,6 +301,9 @@ fn submit(parts: &mut Parts, id: TaskId, body: RequestBody) {
         }
         None => {
             record_attr_query(parts, id, &body);
+            if let RequestBody::MetaOp(op) = &body {
+                follow_up::offer_mtime(&mut parts.content_context(), op);
+            }
             let owner = parts.tasks.owner(id);
             send::submit(&mut parts.request_context(), owner, body, Bytes::new());
         }

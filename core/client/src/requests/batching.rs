@@ -17,6 +17,7 @@ use super::table::Requests;
 use crate::env::Env;
 use crate::ids::RequestId;
 use crate::port::CallId;
+use crate::routing::RegionMap;
 use crate::timers::Wake;
 
 /// The longest that a write-back started by close(2) waits for a follow-up.
@@ -83,11 +84,8 @@ pub(super) fn join_create(cx: &mut RequestContext<'_>, owner: Owner, body: &Requ
         release_all(cx.requests, cx.env);
         return false;
     };
-    let place = op.first_place();
-    let is_near = |ino: &Ino| {
-        ino.bucket() == place.bucket() && cx.regions.meta_group(*ino) == cx.regions.group_at(place)
-    };
-    let near = cx.requests.lingering.keys().copied().find(is_near);
+    let mut lingering = cx.requests.lingering.keys().copied();
+    let near = lingering.find(|ino| is_near(cx.regions, *ino, op));
     near.is_some_and(|ino| {
         join(
             cx,
@@ -96,6 +94,16 @@ pub(super) fn join_create(cx: &mut RequestContext<'_>, owner: Owner, body: &Requ
             Follower::Create(task, call, Box::new(op.clone())),
         )
     })
+}
+
+/// Whether `op` is a create that could join a lingering request of this file.
+pub(crate) fn can_follow(regions: &RegionMap, ino: Ino, op: &MetaOp) -> bool {
+    as_follow_up(op).is_some() && is_near(regions, ino, op)
+}
+
+fn is_near(regions: &RegionMap, ino: Ino, op: &MetaOp) -> bool {
+    let place = op.first_place();
+    ino.bucket() == place.bucket() && regions.meta_group(ino) == regions.group_at(place)
 }
 
 fn as_follow_up(op: &MetaOp) -> Option<FollowUp> {

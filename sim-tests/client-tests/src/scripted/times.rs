@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use polyfs_schema::attr::{SetAttr, SetTime};
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{TIMES_BEHIND, TIMES_BEHIND_UNSEEN};
+use polyfs_schema::limits::{TIMES_BEHIND, TIMES_BEHIND_UNSEEN, WRITE_BACK_AGE};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
 
 use super::script::{
-    BOTH, DATA_LOST, end, open, read, rewrite, start_sync, sync, take_over, with_content,
+    A, BOTH, DATA_LOST, end, open, read, rewrite, start_sync, sync, take_over, with_content,
     with_file, write,
 };
 use crate::calls::{self, File, attr};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ROOT};
 
 /// A file's committed mtime, which would survive a crash of the mount, and the mtime that the mount reports.
 pub(super) fn times(net: &mut Cluster, ino: Ino) -> (Timestamp, Timestamp) {
@@ -186,6 +186,57 @@ fn fdatasync_leaves_times_to_a_later_fsync() {
     assert_eq!(net.trace.meta_entries(), executed + 1, "and now the time");
     let (committed, reported) = times(&mut net, file.0);
     assert_eq!(committed, reported);
+}
+
+/// A file that was overwritten, synced with fdatasync, examined and closed, and its mtime. None of that commits the mtime.
+fn closed_after_fdatasync() -> (Cluster, Ino, Timestamp) {
+    let (mut net, file) = with_content(2, 5, &[1; 9000]);
+    net.pass(TIMES_BEHIND_UNSEEN * 2);
+    net.trace.entries.clear();
+    write(&mut net, 0, file, 1000, b"data");
+    net.call(calls::fdatasync(file.0, None)).unwrap();
+    let (_, reported) = times(&mut net, file.0);
+    net.call(calls::flush(file, A)).unwrap();
+    net.call(calls::release(file)).unwrap();
+    net.pass(TIMES_BEHIND_UNSEEN);
+    assert_eq!(net.trace.meta_entries(), 0);
+    (net, file.0, reported)
+}
+
+#[test]
+fn after_fdatasync_the_mtime_follows_within_a_second() {
+    let (mut net, ino, reported) = closed_after_fdatasync();
+    net.pass(WRITE_BACK_AGE);
+    assert_eq!(net.trace.meta_entries(), 1);
+    assert_eq!(net.inode(ino).mtime, reported);
+}
+
+#[test]
+fn another_mount_sees_the_mtime_of_a_closed_file() {
+    let (mut net, ino, reported) = closed_after_fdatasync();
+    assert_eq!(attr(net.call_on(1, Call::GetAttr { ino })).mtime, reported);
+}
+
+#[test]
+fn the_mtime_of_a_closed_file_shares_the_entry_of_the_next_create() {
+    let (mut net, ino, reported) = closed_after_fdatasync();
+    calls::created(net.call(calls::create(ROOT, "next")));
+    assert_eq!(net.inode(ino).mtime, reported);
+    net.pass(WRITE_BACK_AGE * 2);
+    assert_eq!(net.trace.meta_entries(), 1);
+}
+
+#[test]
+fn an_observed_mtime_is_committed_if_fsync_followed_fdatasync() {
+    let (mut net, file) = with_content(1, 5, &[1; 9000]);
+    net.pass(TIMES_BEHIND * 2);
+    write(&mut net, 0, file, 1000, b"data");
+    net.call(calls::fdatasync(file.0, None)).unwrap();
+    sync(&mut net, 0, file.0);
+    let (committed, reported) = times(&mut net, file.0);
+    assert!(reported > committed + TIMES_BEHIND, "it was unobserved");
+    net.pass(TIMES_BEHIND);
+    assert_eq!(net.inode(file.0).mtime, reported);
 }
 
 #[test]

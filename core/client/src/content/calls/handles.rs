@@ -232,7 +232,7 @@ pub(crate) fn flush(
     {
         file.back.closed = Some(file.back.writes);
     }
-    queue::sync(cx, ino, None, false);
+    write_back_at_close(cx, ino);
     if let Some(error) = error {
         return Some(Err(error));
     }
@@ -280,7 +280,20 @@ pub(crate) fn release(cx: &mut ContentContext<'_>, handle: Handle) {
     }
     cx.metadata.views.invalidate_kernel_attr(opened.ino);
     cx.files.file(opened.ino).closed(opened.flags);
-    queue::sync(cx, opened.ino, None, false);
+    write_back_at_close(cx, opened.ino);
+}
+
+/// Starts write-back. An mtime that may lag is left for the next create or its timer: an entry of its own would delay the
+/// program's next call by a sync. When space is low it is not, because a deleted file keeps its space while it is dirty.
+fn write_back_at_close(cx: &mut ContentContext<'_>, ino: Ino) {
+    let Some(file) = cx.files.by_ino.get(&ino) else {
+        return;
+    };
+    let leaves_mtime = file.back.is_synced_without_mtime() && !cx.session.is_low_on_space();
+    if file.is_dirty() && !file.has_bytes() {
+        cx.files.closed_with_mtime = Some(ino);
+    }
+    queue::sync(cx, ino, None, leaves_mtime);
 }
 
 /// Starts write-back of all files.

@@ -262,6 +262,9 @@ pub(in crate::content) fn sync(
     file.back.want(target, data_only);
     if let Some((id, by)) = waiter {
         file.back.fsync_predictor.synced(data_only);
+        if data_only {
+            file.back.data_synced = target;
+        }
         if file.back.committed >= target {
             replies::send(cx, id, Ok(reply));
         } else {

@@ -36,7 +36,7 @@ pub(in crate::content) fn fail_waiting(
     send(cx, call.id(), Err(error));
 }
 
-/// The attributes to return, including local writes. A deferred mtime is committed once it has been observed.
+/// The attributes to return, including local writes. Observing an mtime can make its commit due.
 fn visible_attr(files: &mut ContentCache, env: &mut Env, attr: Attr) -> Attr {
     let attr = files.with_dirty(env, attr);
     if let Some(file) = files.by_ino.get_mut(&attr.ino) {

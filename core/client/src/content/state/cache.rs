@@ -105,6 +105,8 @@ pub(crate) struct ContentCache {
     pub(in crate::content) barriers: Barriers,
     /// close(2) of a descriptor that writes always waits for write-back, and for the deferred queue.
     pub(in crate::content) sync_on_close: bool,
+    /// The last file that was closed with only its mtime uncommitted.
+    pub(in crate::content) closed_with_mtime: Option<Ino>,
     /// Files with writers that wait for memory.
     pub(in crate::content) stalled: SortedSet<Ino>,
     /// Write errors that no fsync(2) has reported. New handles inherit them.

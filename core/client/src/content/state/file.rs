@@ -58,6 +58,8 @@ pub(in crate::content) struct WriteBack {
     pub(in crate::content) wanted: u64,
     /// Writes up to this one must commit with an approximate mtime.
     pub(super) timely: u64,
+    /// The last write that fdatasync(2) or a synchronous write has covered.
+    pub(in crate::content) data_synced: u64,
     /// Writes up to this one must commit with their exact mtime.
     pub(in crate::content) exact: u64,
     /// The last write before a close(2) that did not wait for it.
@@ -87,6 +89,11 @@ impl WriteBack {
         if !data_only {
             self.timely = self.timely.max(target);
         }
+    }
+
+    /// Whether the last write was synced without its mtime, which may then lag by [`WRITE_BACK_AGE`].
+    pub(in crate::content) const fn is_synced_without_mtime(&self) -> bool {
+        self.timely < self.last_data_write && self.last_data_write <= self.data_synced
     }
 
     /// Requests a commit of all writes, with the exact mtime.
@@ -296,7 +303,10 @@ impl FileState {
     pub(in crate::content) fn owes_time(&self) -> bool {
         let only_time = self.is_dirty() && !self.has_bytes();
         let seen = self.committed_mtime() < Some(self.content.seen);
-        only_time && seen && !self.times_within(TIMES_BEHIND)
+        only_time
+            && seen
+            && !self.times_within(TIMES_BEHIND)
+            && !self.back.is_synced_without_mtime()
     }
 
     /// How far the committed mtime may lag after the next write-back.

@@ -2,9 +2,10 @@
 
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::LeaseKind;
+use polyfs_schema::request::{LeaseKind, MetaOp};
 
 use super::job::Finish;
+use crate::content::calls::queue;
 use crate::content::calls::queued::ContentCall;
 use crate::content::state::cache::ContentCache;
 use crate::content::state::context::ContentContext;
@@ -21,6 +22,24 @@ pub(super) fn on_submitted(cx: &mut ContentContext<'_>, ino: Ino) {
     if may_be_joined && is_last_step(file) && !cx.session.is_low_on_space() {
         batching::linger(cx.requests, cx.env, ino, cx.regions.spans_regions(ino));
         advance(cx, ino);
+    }
+}
+
+/// A call is about to submit `op`. If that is a create near the last file that was closed with a deferred mtime, the commit of
+/// that mtime starts now and lingers, so that both share an entry. SQLite's journals would otherwise cost one each.
+pub(crate) fn offer_mtime(cx: &mut ContentContext<'_>, op: &MetaOp) {
+    let can_follow = |ino: &mut Ino| batching::can_follow(cx.regions, *ino, op);
+    if let Some(ino) = cx.files.closed_with_mtime.take_if(can_follow)
+        && let Some(file) = cx.files.by_ino.get_mut(&ino)
+        && file.is_dirty()
+        && file.opens == 0
+        && !file.has_bytes()
+        && !file.tail.is_open()
+        && file.allows(LeaseKind::Exclusive, cx.env.now.mono)
+    {
+        file.back.wanted = file.back.writes;
+        file.back.closed = Some(file.back.writes);
+        queue::advance(cx, ino);
     }
 }
 

@@ -125,6 +125,7 @@ pub(in crate::content) fn buffer(
     if waits {
         let target = file.back.writes;
         file.back.want(target, true);
+        file.back.data_synced = target;
         file.back.syncs.push(SyncWaiter {
             id: *id,
             target,
