@@ -207,6 +207,12 @@ impl Env {
         });
     }
 
+    /// Whether the driver has yet to take a proposal. It logs those that it takes together in one batch.
+    pub(super) fn is_proposing(&self) -> bool {
+        let mut outputs = self.outputs.iter();
+        outputs.any(|it| matches!(it, Output::Propose { .. }))
+    }
+
     /// Proposes a command of the cluster that has no payload.
     pub(super) fn propose_own(&mut self, job: Job, body: CommandBody) {
         self.propose(job, self.own_command(body), Bytes::new());

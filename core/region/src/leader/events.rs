@@ -77,6 +77,7 @@ pub(super) fn handle(
         }
     }
     cx.waiters.send_deferred_recalls(cx.env);
+    reclaim.report_deleted(cx.env);
     Ok(())
 }
 

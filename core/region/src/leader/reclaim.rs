@@ -29,6 +29,8 @@ use crate::{garbage, intent, orphan, session};
 
 /// The time between steps.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Deleted chunks are reported this long before the next step at the latest, so that it does not delete them again.
+const REPORT_AHEAD: Duration = Duration::from_millis(250);
 const ORPHANS_PER_STEP: usize = 1024;
 const INTENTS_PER_STEP: usize = 256;
 
@@ -36,6 +38,8 @@ const INTENTS_PER_STEP: usize = 256;
 pub(super) struct Reclaim {
     next_step: Instant,
     deletions: Deletions,
+    /// The batches of deleted chunks that are still to leave the garbage list.
+    deleted: Vec<Vec<ChunkName>>,
     /// The eras that the latest deletions carry.
     eras: Vec<VolumeEra>,
     /// The last orphan that was checked. Files that stay open for long must not hold up the others.
@@ -48,14 +52,18 @@ impl Reclaim {
         Self {
             next_step: now + INTERVAL,
             deletions: Deletions::default(),
+            deleted: Vec::new(),
             eras: Vec::new(),
             orphan_cursor: None,
             clock: SteadyClock::default(),
         }
     }
 
-    pub(super) const fn timeout(&self) -> Instant {
-        self.next_step
+    pub(super) fn timeout(&self) -> Instant {
+        match self.deleted.is_empty() {
+            true => self.next_step,
+            false => self.next_step - REPORT_AHEAD,
+        }
     }
 
     pub(super) fn deletion_eras(&self) -> &[VolumeEra] {
@@ -71,6 +79,7 @@ impl Reclaim {
         if cx.env.now.mono < self.next_step {
             return Ok(());
         }
+        self.report_deleted(cx.env);
         self.next_step = cx.env.now.mono + INTERVAL;
         if cx.env.descriptor.space != Space::Meta {
             return Ok(());
@@ -98,7 +107,7 @@ impl Reclaim {
         Ok(())
     }
 
-    /// The data regions have responded. Deleted chunks leave the garbage list, and a full step is followed by the next at once.
+    /// The data regions have responded. A full step is followed by the next at once.
     pub(super) fn on_deleted(
         &mut self,
         env: &mut Env,
@@ -110,6 +119,17 @@ impl Reclaim {
             self.next_step = env.now.mono;
         }
         if has_succeeded {
+            self.deleted.push(chunks);
+        }
+    }
+
+    /// Removes the deleted chunks from the garbage list, together with another proposal if one comes in time. Alone, the entry
+    /// would start a log batch that the next commit waits behind. Their space is free already.
+    pub(super) fn report_deleted(&mut self, env: &mut Env) {
+        if self.deleted.is_empty() || env.now.mono < self.timeout() && !env.is_proposing() {
+            return;
+        }
+        for chunks in self.deleted.drain(..) {
             let body = CommandBody::Meta(MetaOp::Reclaimed { chunks });
             env.propose_own(Job::Unawaited, body);
         }

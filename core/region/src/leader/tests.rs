@@ -2,6 +2,7 @@
 
 mod copy;
 mod feed;
+mod garbage;
 mod held_replies;
 mod rename;
 mod session_end;
