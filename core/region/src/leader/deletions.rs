@@ -77,7 +77,9 @@ impl Deletions {
             self.failing.remove(&pool);
         } else if pool.is_some() {
             self.failing.insert(pool, false);
-        } else {
+        }
+        // Deleted chunks stay listed until their report is applied, which the next step does not wait for.
+        if has_succeeded || pool.is_none() {
             self.cursor = self.full_at.or(self.cursor);
         }
         let was_last = self.awaited.remove(&pool) && self.awaited.is_empty();

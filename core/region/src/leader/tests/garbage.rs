@@ -84,3 +84,12 @@ fn a_full_step_is_reported_at_once() {
     let (_, _, report, proposals) = after_first_deletion(300);
     assert_eq!(proposals, [report]);
 }
+
+#[test]
+fn the_step_after_a_full_one_deletes_no_chunk_again() {
+    let (mut leader, state, ..) = after_first_deletion(300);
+    let step = feed(&mut leader, &state, STEP_MS + 10, Input::Tick);
+    let chunks = step.deletions.iter().flat_map(|it| &it.1);
+    let numbers = Vec::from_iter(chunks.map(|it| it.number));
+    assert_eq!(numbers, Vec::from_iter(256..300));
+}
