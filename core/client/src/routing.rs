@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::codec;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, LEASE_TERM};
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
 use polyfs_schema::place::{Bucket, Ino, Place, Places};
-use polyfs_schema::request::Space;
+use polyfs_schema::request::{LogPosition, Space};
 use polyfs_schema::split::{Seat, Split};
 use polyfs_schema::time::Instant;
 
@@ -33,6 +34,14 @@ pub(super) struct Route {
     pub(super) sent: Instant,
     pub(super) places: Places,
     pub(super) payload: Bytes,
+}
+
+impl Route {
+    /// For a successful data operation: its log position, and whether the leader asks the mount to pace its copies.
+    pub(super) fn write_receipt(&self) -> Option<(LogPosition, bool)> {
+        let (position, len) = codec::decode_prefix(&self.payload)?;
+        Some((position, len < self.payload.len()))
+    }
 }
 
 /// See [`RegionMap::needs_whole_map`].

@@ -16,6 +16,7 @@ mod deferred;
 mod large_directories;
 mod locks;
 mod mkdir;
+mod pacing;
 mod posix;
 mod privileges;
 mod reads;

@@ -186,6 +186,9 @@ fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: 
         Owner::Batch(ino, batch) => {
             if matches!(answer, Answer::Data(Ok(_))) {
                 let (pacer, now) = (&mut parts.files.copy_pacer, parts.env.now.mono);
+                if let Some((_, true)) = route.as_ref().and_then(Route::write_receipt) {
+                    pacer.note_remote_commits(now);
+                }
                 pacer.completed(now, retired.submitted, retired.payload_len);
             }
             commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)

@@ -26,6 +26,12 @@ pub(super) fn on_applied(
         .on_applied(cx, &parts.quota, session, applied)?;
     match (applied, &operation.recipient) {
         (Applied::Answer(answer), _) => match operation.recipient {
+            Recipient::Client(asker) if matches!(answer, Answer::Data(Ok(_))) => {
+                let (now, bytes) = (cx.env.now.mono, operation.payload.len());
+                let delays_commits = parts.commits.on_write(now, session, bytes);
+                cx.env.respond_with_pace(asker, answer, delays_commits);
+                Ok(())
+            }
             Recipient::Client(_) => {
                 parts.lock_waiters.on_applied(cx, &operation, &answer)?;
                 respond(cx, &operation, answer)

@@ -253,13 +253,18 @@ impl Env {
 
     /// Responds to a request. A successful write also gets the log position, for later reads from other replicas.
     pub(super) fn respond(&mut self, asker: Asker, answer: Answer) {
+        self.respond_with_pace(asker, answer, false);
+    }
+
+    /// As [`Self::respond`]. With `wants_pace`, a byte after the position tells the mount to pace its copies.
+    pub(super) fn respond_with_pace(&mut self, asker: Asker, answer: Answer, wants_pace: bool) {
         self.prepare_eras.remove(&asker);
-        let is_write = matches!(answer, Answer::Data(Ok(_)));
-        let payload = self
-            .position
-            .filter(|_| is_write)
-            .map_or_else(Bytes::new, |at| polyfs_schema::codec::encode(&at).into());
-        self.respond_with_payload(asker, answer, payload);
+        let mut payload = Vec::new();
+        if let (Some(position), Answer::Data(Ok(_))) = (self.position, &answer) {
+            payload = polyfs_schema::codec::encode(&position);
+            payload.extend((wants_pace && self.level >= Level::PACED_COPIES).then_some(1));
+        }
+        self.respond_with_payload(asker, answer, payload.into());
     }
 
     /// Responds to a query with exactly this payload.

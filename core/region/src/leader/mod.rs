@@ -12,7 +12,7 @@
 //! | `completion`, `queries`, `intents`, `replies`, `operations` | a request from its start to its response |
 //! | `parts` | holds the components of the next layer |
 //! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `absences`, `quota` | the state of requests that wait |
-//! | `prefetch`, `snapshot_reads`, `feed`, `followers`, `copy`, `view_grants` | special requests; the views in a response |
+//! | `prefetch`, `snapshot_reads`, `feed`, `followers`, `copy`, `view_grants`, `commits` | special requests; the views and hints in a response |
 //! | `leases` | content leases, takeovers and failover |
 //! | `changes`, `views`, `sessions` | proposals that wait for view recalls; the holders of views; renewal numbers |
 //! | `env`, `pending`, `transaction`, `port` | time, settings, outstanding jobs and output |
@@ -22,6 +22,7 @@ mod admission;
 mod blocked;
 mod changes;
 mod closes;
+mod commits;
 mod completion;
 mod coordinator;
 mod copy;

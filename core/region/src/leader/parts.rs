@@ -2,6 +2,7 @@
 
 use super::blocked::Blocked;
 use super::closes::Closes;
+use super::commits::Commits;
 use super::coordinator::Coordinator;
 use super::delegations::Delegations;
 use super::directories::Directories;
@@ -23,5 +24,6 @@ pub(super) struct Parts {
     pub(super) delegations: Delegations,
     pub(super) followers: Followers,
     pub(super) closes: Closes,
+    pub(super) commits: Commits,
     pub(super) quota: QuotaGate,
 }

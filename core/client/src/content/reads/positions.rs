@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::codec;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Place, Places};
@@ -116,7 +115,7 @@ impl ReadPositions {
     ) {
         let listed = route.and_then(|route| {
             let write = Write {
-                position: codec::decode::<LogPosition>("log position", &route.payload).ok()?,
+                position: route.write_receipt()?.0,
                 places: route.places,
                 ended,
             };
@@ -193,6 +192,7 @@ fn written_ranges(op: &DataOp, len: usize, places: Places) -> Option<Vec<Range<u
 #[cfg(test)]
 mod tests {
     use super::*;
+    use polyfs_schema::codec;
     use polyfs_schema::ids::{Epoch, Fence, NodeId};
     use polyfs_schema::place::Ino;
     use polyfs_schema::time::Instant;

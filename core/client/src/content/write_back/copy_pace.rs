@@ -1,4 +1,4 @@
-//! Paces a copy while programs on the same mount wait for commits (docs/design/fairness.md).
+//! Paces a copy while programs wait for commits, on this mount or in a region that it writes to (docs/design/fairness.md).
 //!
 //! A commit cannot overtake a log entry, and it waits in every queue that the copy fills. So the mount measures how fast the
 //! copy can go, and then sends small pieces at a part of that rate. Queueing delay would be a worse signal: the jitter of disks
@@ -15,10 +15,14 @@ const SMALL_BYTES: usize = 128 << 10;
 const LARGE_BYTES: usize = SHORT_BYTES_MAX + 2 * PAGE_BYTES;
 /// One piece on each of two hops, and one on the disks.
 const WINDOW_MIN: usize = 3 * SMALL_BYTES;
+/// Other mounts' commits do not pass this mount's queue, so a further piece may wait there.
+const REMOTE_WINDOW_MIN: usize = WINDOW_MIN + SMALL_BYTES;
 const SMALL_WINDOW_MAX: usize = 8 * SMALL_BYTES;
 /// A measurement ends after so many bytes, or so much time with pieces in flight.
 const SAMPLE: (u128, Duration) = (8 << 20, Duration::from_secs(1));
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
+/// How long a leader's report of commits lasts. The copy returns to that region only after some stripes in others.
+const REMOTE_COMMITS_FOR: Duration = Duration::from_secs(10);
 /// The copy's share of the measured rate.
 const RATE_PERCENT: u128 = 75;
 /// From so many bytes per second, a large piece delays a commit too little to limit the window.
@@ -53,6 +57,9 @@ struct Measured {
 /// A window that holds a copy to [`RATE_PERCENT`] of its rate.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPacer {
+    /// Commits are expected on this mount until then.
+    local_until: Instant,
+    /// The same on any mount.
     commits_until: Instant,
     /// The bytes and the time of the measurement in progress.
     sample: (u128, Duration),
@@ -63,15 +70,25 @@ pub(crate) struct CopyPacer {
 impl CopyPacer {
     /// Records that a program waits for a short write.
     pub(in crate::content) fn note_commit(&mut self, now: Instant) {
-        self.commits_until = now + COMMITS_EXPECTED_FOR;
+        self.local_until = now + COMMITS_EXPECTED_FOR;
+        self.commits_until = self.commits_until.max(self.local_until);
+    }
+
+    /// Records a leader's report that other mounts commit in its region.
+    pub(crate) fn note_remote_commits(&mut self, now: Instant) {
+        self.commits_until = now + REMOTE_COMMITS_FOR;
     }
 
     /// `None` while no commits are expected.
     pub(super) fn pace(&self, now: Instant) -> Option<Pace> {
         let slow = self.current(now).filter(|it| it.rate < FAST_RATE);
+        let window_min = match now < self.local_until {
+            true => WINDOW_MIN,
+            false => REMOTE_WINDOW_MIN,
+        };
         let window = slow.map_or(usize::MAX, |it| {
             let bytes = it.rate * RATE_PERCENT / 100 * it.latency.as_micros() / 1_000_000;
-            usize::try_from(bytes).unwrap_or(usize::MAX).max(WINDOW_MIN)
+            usize::try_from(bytes).unwrap_or(usize::MAX).max(window_min)
         });
         let piece_bytes = match window <= SMALL_WINDOW_MAX {
             true => SMALL_BYTES,
