@@ -10,6 +10,7 @@ mod clocks;
 mod clones;
 mod cluster;
 mod copy;
+mod costs;
 mod courtesy;
 mod deadlines;
 mod deferred;

@@ -49,6 +49,7 @@ mod resumption;
 mod rmdir;
 mod rollback;
 mod sealed_blocks;
+mod serial_syncs;
 mod session_ends;
 mod shards;
 mod shutdown;
