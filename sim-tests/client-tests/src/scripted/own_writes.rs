@@ -75,6 +75,10 @@ fn no_stat_drops_the_pages_after_a_write_back() {
         let stat = reply(&mut net, (ino, handle), AttrRequest::Stat);
         assert_eq!(stat, AttrReply::Unstored);
     }
+    // The kernel may have an mtime from before an earlier direct write, so no other value is safe either.
+    for kind in [AttrRequest::Entry, AttrRequest::Read] {
+        assert_eq!(reply(&mut net, (ino, handle), kind), AttrReply::Unstored);
+    }
 }
 
 #[test]

@@ -81,6 +81,8 @@ impl OwnWrites {
         let is_used = self.is_read || self.may_be_mapped || self.is_mapped;
         let pays = is_used && self.requests <= REQUESTS_MIN + attr.size / PAGE_BYTES as u64;
         match (self.held_mtime.filter(|_| pays), request) {
+            // The kernel may never have stored the held mtime, as after a direct write, and would then drop the pages once.
+            (Some(_), _) if self.is_mapped && !self.may_lack_attrs => AttrReply::Unstored,
             (Some(mtime), AttrRequest::Read | AttrRequest::Entry) => AttrReply::WithMtime(mtime),
             (Some(_), AttrRequest::Stat) if !self.may_lack_attrs => AttrReply::Unstored,
             (Some(_), AttrRequest::Stat) | (None, _) => {
