@@ -14,6 +14,8 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 struct Unseen {
     size: u64,
     is_lower: bool,
+    /// The kernel may not have taken the lower size of the previous reply either.
+    follows_lower: bool,
     /// The reply is to the mount's own stat.
     is_refresh: bool,
     until: Instant,
@@ -33,8 +35,8 @@ impl Watch {
     pub(crate) fn expect(&mut self, now: Instant, size: u64, is_lower: bool) {
         self.unseen = Some(Unseen {
             size,
-            // The kernel may not have taken the previous size yet.
-            is_lower: is_lower || self.awaits_lowering(),
+            is_lower,
+            follows_lower: self.awaits_lowering(),
             is_refresh: false,
             until: now + TIME_MAX,
             is_measured: false,
@@ -67,7 +69,8 @@ impl Watch {
     }
 
     pub(crate) fn awaits_lowering(&self) -> bool {
-        self.unseen.is_some_and(|it| it.is_lower)
+        self.unseen
+            .is_some_and(|it| it.is_lower || it.follows_lower)
     }
 
     pub(crate) const fn is_measuring(&self) -> bool {
