@@ -8,6 +8,7 @@ use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{MetaQuery, MetaReply, Recall, RecallKind, RequestBody};
 use polyfs_schema::time::Instant;
+use polyfs_schema::volume::Setting;
 
 use crate::content::state::fenced_files;
 use crate::parts::Parts;
@@ -90,7 +91,9 @@ pub(crate) fn on_recall(parts: &mut Parts, recall: &Recall) {
     if recall.want == RecallKind::Release || (is_view && !parts.requests.is_changing(ino)) {
         programs.files.set_lent(&programs.machine, ino, true);
         (programs.files).share_dir(&programs.machine, ino, parts.env.now.wall);
-    } else if recall.want == RecallKind::Directory {
+    } else if recall.want == RecallKind::Directory
+        && !parts.env.volume_settings.has(Setting::Exclusive)
+    {
         watch_files(parts, ino);
     }
 }
