@@ -196,8 +196,10 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
         Next::Barrier {
             files,
             fail_on_loss,
+            with_times,
         } => {
-            let barrier = barrier::start(&mut parts.content_context(), files, fail_on_loss);
+            let cx = &mut parts.content_context();
+            let barrier = barrier::start(cx, files, fail_on_loss, with_times);
             step_barrier(parts, id, barrier);
         }
         Next::Stats => {

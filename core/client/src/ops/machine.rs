@@ -41,7 +41,11 @@ pub(crate) enum Next {
     /// Learn a directory's salt, then start again.
     Salt(Ino),
     /// Wait until earlier writes to these files are durable or lost. [`OpEvent::Meta`] carries the result.
-    Barrier { files: Vec<Ino>, fail_on_loss: bool },
+    Barrier {
+        files: Vec<Ino>,
+        fail_on_loss: bool,
+        with_times: bool,
+    },
     /// Wait that long.
     Sleep(core::time::Duration),
     /// Wait for the file's pending delegation request or return.

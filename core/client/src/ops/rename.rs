@@ -130,6 +130,7 @@ impl Rename {
         Some(Next::Barrier {
             files,
             fail_on_loss,
+            with_times: false,
         })
     }
 

@@ -346,6 +346,7 @@ impl Op for Link {
                 Next::Barrier {
                     files: alloc::vec![self.ino],
                     fail_on_loss: true,
+                    with_times: false,
                 }
             }
             (OpEvent::Meta(Ok(_)), LinkStage::WriteBack) => {

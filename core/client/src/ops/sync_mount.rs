@@ -19,6 +19,7 @@ impl Op for SyncMount {
         Next::Barrier {
             files: core::mem::take(&mut self.0),
             fail_on_loss: false,
+            with_times: true,
         }
     }
 }

@@ -13,13 +13,22 @@ use super::{queue, timeouts, waits};
 use crate::content::leases::pages;
 use crate::content::state::cache::Barrier;
 use crate::content::state::context::ContentContext;
+use crate::content::state::file::FileState;
 use crate::diagnosis::IoCause;
 use crate::ids::TaskId;
 use crate::timers::Wake;
 
-/// Starts write-back of these files, and returns the barrier to poll.
-pub(crate) fn start(cx: &mut ContentContext<'_>, inos: Vec<Ino>, fail_on_loss: bool) -> Barrier {
-    let mut barrier = Barrier::default();
+/// Starts write-back of these files, and returns the barrier to poll. `with_times` includes their deferred mtimes.
+pub(crate) fn start(
+    cx: &mut ContentContext<'_>,
+    inos: Vec<Ino>,
+    fail_on_loss: bool,
+    with_times: bool,
+) -> Barrier {
+    let mut barrier = Barrier {
+        with_times,
+        ..Barrier::default()
+    };
     for &ino in &inos {
         if cx
             .files
@@ -31,7 +40,7 @@ pub(crate) fn start(cx: &mut ContentContext<'_>, inos: Vec<Ino>, fail_on_loss: b
             pages::invalidate(cx.files, cx.env, ino);
             barrier.mapped.push(ino);
         } else {
-            barrier.targets.extend(start_saving(cx, ino));
+            barrier.targets.extend(start_saving(cx, ino, with_times));
         }
     }
     if fail_on_loss {
@@ -40,16 +49,23 @@ pub(crate) fn start(cx: &mut ContentContext<'_>, inos: Vec<Ino>, fail_on_loss: b
     barrier
 }
 
-fn start_saving(cx: &mut ContentContext<'_>, ino: Ino) -> Option<(Ino, u64)> {
+fn is_unsaved(file: &FileState, with_times: bool) -> bool {
+    file.has_bytes() || file.tail.is_open() || (with_times && file.is_dirty())
+}
+
+fn start_saving(cx: &mut ContentContext<'_>, ino: Ino, with_times: bool) -> Option<(Ino, u64)> {
     let file = cx
         .files
         .by_ino
         .get_mut(&ino)
-        .filter(|file| file.has_bytes() || file.tail.is_open())?;
+        .filter(|file| is_unsaved(file, with_times))?;
     file.back.closed = None;
     let mut target = file.back.last_data_write;
     // A snapshot takes the size from the inode (P17).
-    if file.tail.is_open() || file.job.as_ref().is_some_and(|job| job.append.is_some()) {
+    if with_times
+        || file.tail.is_open()
+        || file.job.as_ref().is_some_and(|job| job.append.is_some())
+    {
         file.back.want_all();
         target = file.back.writes;
     }
@@ -68,12 +84,14 @@ pub(crate) fn poll(
         .mapped
         .pop_if(|ino| !pages::is_dropping_pages(cx.files, *ino))
     {
-        barrier.targets.extend(start_saving(cx, ino));
+        barrier
+            .targets
+            .extend(start_saving(cx, ino, barrier.with_times));
     }
     let is_saved = |(ino, target): &mut (Ino, u64)| {
         let file = cx.files.by_ino.get(ino);
         file.is_none_or(|file| {
-            !file.has_bytes() && !file.tail.is_open() || file.back.committed >= *target
+            !is_unsaved(file, barrier.with_times) || file.back.committed >= *target
         })
     };
     while barrier.targets.pop_if(is_saved).is_some() {}

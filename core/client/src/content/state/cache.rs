@@ -596,6 +596,8 @@ pub(crate) struct Barrier {
     pub(in crate::content) mapped: Vec<Ino>,
     /// How many writes of each file must be committed.
     pub(in crate::content) targets: Vec<(Ino, u64)>,
+    /// It also waits for deferred mtimes.
+    pub(in crate::content) with_times: bool,
     /// The barrier fails if one of these has lost writes.
     pub(in crate::content) must_be_complete: Vec<Ino>,
     /// When its timer fires.
