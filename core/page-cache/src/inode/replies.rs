@@ -126,7 +126,12 @@ impl<T> Inode<T> {
                 index += 1;
                 continue;
             }
-            let waiter = self.waiters.remove(index);
+            let mut waiter = self.waiters.remove(index);
+            // A larger size would make the kernel zero the cached bytes that it adds.
+            let kernel = self.size.settled();
+            if waiter.needs.keeps_size && kernel.low == kernel.high && self.lagging().is_some() {
+                (waiter.then, self.is_unannounced) = (Then::Keep(kernel.low), true);
+            }
             let permit = self.proceed(cx.now, waiter.caller, waiter.then);
             if waiter.needs.truncates && self.size.is_being_set() {
                 self.size.note_truncation();
@@ -159,15 +164,9 @@ impl<T> Inode<T> {
             _ => is_blocked && waiter.sets() && !waiter.needs.follows_growth,
         };
         let forgoes = must_go || self.file_size() == 0;
-        let (kernel, waiter) = (self.size.settled(), &mut self.waiters[index]);
+        let waiter = &mut self.waiters[index];
         waiter.needs.lowering &= !is_blocked;
-        if forgoes && waiter.needs.size.take().is_some() {
-            self.is_unannounced = true;
-            // A larger size would make the kernel zero the cached bytes that it adds.
-            if must_go && waiter.needs.keeps_size && kernel.low == kernel.high {
-                waiter.then = Then::Keep(kernel.low);
-            }
-        }
+        self.is_unannounced |= forgoes && waiter.needs.size.take().is_some();
     }
 
     fn is_ready(&self, index: usize) -> bool {

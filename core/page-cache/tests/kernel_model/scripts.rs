@@ -270,6 +270,20 @@ fn a_read_waits_for_a_raise_over_another_mounts_write_into_local_growth() {
     assert!(permit(file.send(read("after")), "after").is_none());
 }
 
+#[test]
+fn a_rollback_keeps_the_kernels_size_if_the_file_grows_during_its_raise() {
+    let mut file = Script::open(100, write_only());
+    (file.size, file.generation) = (200, 2);
+    let actions = file.send(Event::Report(caller(1), Report::Set(200), "rollback"));
+    assert!(
+        matches!(actions[..], [Action::RaiseSize(200)]),
+        "{actions:?}"
+    );
+    (file.size, file.generation) = (300, 3);
+    let reply = permit(file.send(Event::Raised), "rollback");
+    assert_eq!(reply.expect("its raise has ended").size, Some(200));
+}
+
 /// Otherwise the reply to the rollback would extend the file, and the kernel would zero the cached bytes in between.
 #[test]
 fn the_size_is_raised_for_a_part_that_ends_after_another_has_failed() {
