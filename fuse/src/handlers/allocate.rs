@@ -1,9 +1,11 @@
 //! FALLOCATE requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuser::ReplyEmpty;
 use polyfs_page_cache::{Access, Outcome};
+use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, FsStats, Handle, Reply};
 
@@ -11,6 +13,10 @@ use crate::context::Context;
 use crate::handlers::space;
 use crate::process::caller::Caller;
 use crate::protocol::errno::{errno, failure};
+
+/// The free space is as old as the nodes' last heartbeats, so a refusal first waits for newer figures, this often.
+const RECHECKS: u32 = 8;
+const RECHECK_PAUSE: Duration = Duration::from_millis(250);
 
 /// One request.
 pub(crate) struct Allocation {
@@ -31,22 +37,28 @@ impl Allocation {
         }
         let call = Call::GetAttr { ino: self.ino };
         Arc::clone(&self.cx).call(self.caller, call, |outcome| match outcome {
-            Ok(Reply::Attr(attr)) => self.check_space(attr.allocated),
+            Ok(Reply::Attr(attr)) => self.check_space(attr.allocated, RECHECKS),
             other => self.reply.error(failure(other)),
         });
     }
 
     /// An allocation only names chunks, so nothing else would report a lack of space before the writes.
-    fn check_space(self, allocated: u64) {
+    fn check_space(self, allocated: u64, rechecks: u32) {
         Arc::clone(&self.cx).call(self.caller, Call::StatFs, move |outcome| {
             let Ok(Reply::Stats(stats)) = outcome else {
                 return self.reply.error(failure(outcome));
             };
             let volume = self.cx.client.volume_stats();
             let (stats, error) = space::for_allocation(self.len, stats, volume);
-            match lacks(self.len, allocated, stats) {
-                true => self.reply.error(errno(error)),
-                false => self.apply(),
+            let may_fit = error == FsError::NoSpace && self.len <= stats.bytes_total;
+            if !lacks(self.len, allocated, stats) {
+                self.apply();
+            } else if may_fit && rechecks > 0 {
+                let client = self.cx.client.clone();
+                let recheck = move || self.check_space(allocated, rechecks - 1);
+                client.after(RECHECK_PAUSE, Box::new(recheck));
+            } else {
+                self.reply.error(errno(error));
             }
         });
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 use polyfs_processes::cluster::{Cluster, HEAL_LIMIT, Options};
@@ -136,6 +137,7 @@ impl Target {
                 }
                 std::thread::sleep(POLL_INTERVAL);
             }
+            allocate(directory).context("fallocate is refused although writes succeed")?;
         }
         Ok(())
     }
@@ -154,6 +156,12 @@ fn shell(script: &str) -> Result<()> {
         HEAL_LIMIT,
     )
     .map(drop)
+}
+
+fn allocate(directory: &Path) -> Result<()> {
+    let path = directory.join(format!("exercise-{}-probe", std::process::id()));
+    fallocate(File::create(&path)?, FallocateFlags::empty(), 0, 1 << 18)?;
+    Ok(std::fs::remove_file(path)?)
 }
 
 fn probe(directory: &Path) -> std::io::Result<()> {
