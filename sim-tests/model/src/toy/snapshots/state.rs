@@ -53,6 +53,8 @@ pub(in crate::toy) struct Snapshots {
     /// Its sessions follow those of the toy master.
     pub(super) master: MasterState,
     pub(super) closed: BTreeSet<SessionId>,
+    /// The sessions of mounts that have ended. One with open tails leaves its session to expire.
+    unmounted: BTreeSet<SessionId>,
     pub(super) acks: Vec<(SessionId, EraNotice, bool)>,
     pub(super) guests: SortedMap<ClientId, Guest>,
     pub(super) answers: SortedMap<u64, Answer>,
@@ -81,6 +83,7 @@ impl Snapshots {
         Self {
             master: MasterState::found(ClusterId(1), founder, root),
             closed: BTreeSet::new(),
+            unmounted: BTreeSet::new(),
             acks: Vec::new(),
             guests: SortedMap::new(),
             answers: SortedMap::new(),
@@ -101,7 +104,8 @@ impl Snapshots {
     /// Whether a new leader is waiting, but for no running mount. A mount that closes just before a split cannot reassert.
     pub(in crate::toy) fn awaits_only_unmounted(&self, leader: &Leader) -> bool {
         let mut awaited = leader.awaited_sessions().peekable();
-        awaited.peek().is_some() && awaited.all(|it| self.closed.contains(&it))
+        awaited.peek().is_some()
+            && awaited.all(|it| self.closed.contains(&it) || self.unmounted.contains(&it))
     }
 
     /// Corrects the toy master's reply, which knows only the volume `default`.
@@ -287,7 +291,11 @@ pub(in crate::toy) fn intercept_output(
     match output {
         Output::Reply { id, outcome } => drop(guest.outcomes.insert(id, outcome)),
         Output::Mounted { root } => guest.root = Some(root),
-        Output::Gone => _ = world.dead.insert(client),
+        Output::Gone => {
+            world.dead.insert(client);
+            let session = world.clients[&client].client.latest_session();
+            Snapshots::of(world).unmounted.extend(session);
+        }
         Output::Lost { .. } => {}
         _ => return Some(output),
     }
