@@ -144,6 +144,8 @@ pub const MARKS: &Table = &[
         "P11",
         &[
             "answered by the kernel",
+            "absent name resolved by the kernel",
+            "cached name expired",
             "cached name found stale",
             "cached name verified",
             "name resolved by the kernel",
