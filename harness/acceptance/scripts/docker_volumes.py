@@ -120,7 +120,7 @@ def superseded(host: Host) -> None:
     host.kill("polyfs", "--volume=frail")
     until("the restart stops the container", lambda: not is_running(host, "frail"))
     host.sh("polyfs mount /run/next --volume frail --wait 60s --daemon")
-    until("the agent gives up", lambda: "has another writer" in agent_log(host))
+    until("the agent gives up", lambda: "leaving the container stopped" in agent_log(host))
     host.sh("on_host mkdir /var/lib/needed; polyfs umount /run/next; sleep 8")
     assert not is_running(host, "frail")
     host.sh("docker rm frail")
