@@ -198,7 +198,12 @@ impl Worker<'_> {
         if !matches!(kind, Kind::MapLoad | Kind::CopyRead) && self.chance(Kind::Direct, 0.5) {
             (range, flags) = (align(&range), flags | OFlag::O_DIRECT);
         } else if flags == OFlag::O_RDWR && self.chance(Kind::AppendRdwr, 0.3) {
-            flags |= OFlag::O_APPEND;
+            // That handle is direct, so the kernel drops all pages at its mmap, even under a read into a mapping.
+            let drops_pages = kind == Kind::MapLoad && !is_current;
+            flags.set(
+                OFlag::O_APPEND,
+                !(drops_pages && self.mix.has(Kind::ReadIntoMap)),
+            );
         }
         let versions = phase.versions(self.board, &range);
         // A size that fstat reports must be readable, even if its write has not returned yet.
