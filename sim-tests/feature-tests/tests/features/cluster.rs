@@ -277,7 +277,9 @@ impl Cluster {
 /// Whether nothing is left to repair. Clones with conflicting policies stay degraded until one of them is copied.
 pub(super) fn is_repaired(status: &ClusterStatus) -> bool {
     let is_conflict = |it: &HealthReason| matches!(it, HealthReason::BorrowedData { .. });
-    let reasons = status.reasons();
+    let mut reasons = status.reasons();
+    // This notice accompanies any verdict, and lasts as long as the policies do.
+    reasons.retain(|it| !matches!(it, HealthReason::SealingOverridden { .. }));
     match status.health {
         Verdict::Ok => true,
         Verdict::Degraded => !reasons.is_empty() && reasons.iter().all(is_conflict),
