@@ -272,7 +272,7 @@ impl Filesystem for Adapter {
             return replays::remove(&self.cx, parent, name, reply);
         }
         let (dir, name) = (self.cx.numbers.ino(parent), name.as_bytes().to_vec());
-        names::unlink(&self.cx, request, Call::Unlink { dir, name }, reply);
+        self.cx.empty(request, Call::Unlink { dir, name }, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {

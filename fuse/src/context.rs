@@ -66,11 +66,10 @@ impl Context {
         let calls = || Arc::clone(&requests);
         let pages = PageCache::new(client.clone(), calls(), numbers, invalidator.clone());
         let listings = CachedListings::new(client.clone(), calls(), numbers, invalidator.clone());
-        let names = CachedNames::new(client.clone(), numbers, invalidator.clone());
         Ok(Arc::new(Self {
             client: client.clone(),
             dirs: Arc::new(DirectoryCache {
-                names: Arc::clone(&names),
+                names: CachedNames::new(client.clone()),
                 listings: Arc::new(listings),
                 client: client.clone(),
                 numbers,
@@ -78,7 +77,7 @@ impl Context {
             }),
             locks: Locks::new(client.clone(), calls(), Arc::clone(&pages), numbers),
             mount_sync: MountSync::new(client.clone(), calls()),
-            events: Events::new(client.clone(), calls(), numbers, names),
+            events: Events::new(client.clone(), calls(), numbers),
             numbers,
             requests,
             invalidator,
@@ -99,11 +98,8 @@ impl Context {
 
     /// INIT. The first one counts: a later one only replays it.
     pub(crate) fn set_features(&self, features: Features) {
-        let first = self.features.get_or_init(|| {
-            self.dirs.names.start(features.expires_names);
-            features
-        });
-        self.pages.set_features(*first);
+        self.pages
+            .set_features(*self.features.get_or_init(|| features));
     }
 
     pub(crate) fn features(&self) -> Features {
@@ -151,21 +147,6 @@ impl Context {
                 Err(FsError::NotPermitted) => requests.call_after(caller, clearing, again, done),
                 outcome => done(outcome),
             });
-    }
-
-    /// A call that adds, removes or moves names which the kernel may cache.
-    pub(crate) fn change_names(
-        &self,
-        request: impl Into<Caller>,
-        call: Call,
-        done: impl FnOnce(Outcome) + Send + 'static,
-    ) {
-        let caller = request.into();
-        let end = self.dirs.names.begin_change(caller.tid, &call);
-        self.call(caller, call, move |outcome| {
-            end(&outcome);
-            done(outcome);
-        });
     }
 
     /// A call whose reply has no content.

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use polyfs_client::SuspendError;
 use polyfs_client::diagnosis::{IoCause, Wait};
-use polyfs_client::kernel_cache::{AttrReply, AttrRequest, AttrTerm, FileVersion};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_client::programs::Program;
 use polyfs_schema::attr::Attr;
@@ -60,7 +60,7 @@ pub(crate) trait Calls: Send + Sync {
     fn cached_size(&self, ino: Ino) -> Option<u64>;
     fn write_losses(&self) -> u64;
     fn set_sync_on_close(&self, enabled: bool);
-    fn keep_attr(&self, attr: &Attr, term: AttrTerm) -> Duration;
+    fn keep_attr(&self, attr: &Attr) -> Duration;
     fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
     fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
     fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
@@ -321,8 +321,8 @@ impl ClientHandle {
 
     /// How long from now the kernel may cache these attributes.
     #[must_use]
-    pub fn keep_attr(&self, attr: &Attr, term: AttrTerm) -> Duration {
-        self.0.keep_attr(attr, term)
+    pub fn keep_attr(&self, attr: &Attr) -> Duration {
+        self.0.keep_attr(attr)
     }
 
     /// Sets the callback that invalidates an inode's attributes in the kernel. It runs under a lock and must not block.

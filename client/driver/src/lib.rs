@@ -38,7 +38,7 @@ use openraft_rt::Select2;
 use parking_lot::Mutex;
 use polyfs_access::feed::FeedRouter;
 use polyfs_access::{Access, LocalNode};
-use polyfs_client::kernel_cache::{AttrReply, AttrRequest, AttrTerm, FileVersion};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
 use polyfs_client::{Client, ClientConfig, Notice};
 pub use polyfs_client::{ImportError, SuspendError};
@@ -725,13 +725,13 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         self.inner.lock().client.set_sync_on_close(enabled);
     }
 
-    fn keep_attr(&self, attr: &Attr, term: AttrTerm) -> Duration {
+    fn keep_attr(&self, attr: &Attr) -> Duration {
         let now = self.access.runtime().now();
         let mut inner = self.inner.lock();
         if inner.drop_attr.is_none() {
             return Duration::ZERO;
         }
-        inner.client.keep_attr(now, attr, term)
+        inner.client.keep_attr(now, attr)
     }
 
     fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {

@@ -87,9 +87,9 @@ pub use self::env::ClientConfig;
 use self::env::Env;
 use self::handover::Handover;
 pub use self::handover::{ImportError, SuspendError};
-use self::kernel_cache::{AttrReply, AttrRequest, AttrTerm, FileVersion};
+use self::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 pub use self::links::LinkSample;
-use self::metadata::kernel_attrs::{ATTR_KEPT_MAX, LATE};
+use self::metadata::kernel_attrs::LATE;
 pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
@@ -416,7 +416,7 @@ impl Client {
 
     /// How long the kernel may cache attributes that it is about to receive. [`Output::DropAttr`] ends that early.
     #[must_use]
-    pub fn keep_attr(&mut self, now: Now, attr: &Attr, term: AttrTerm) -> Duration {
+    pub fn keep_attr(&mut self, now: Now, attr: &Attr) -> Duration {
         if let Some(own) = self.parts.deferral.attr(attr.ino) {
             let is_current = own == attr && self.parts.session.is_valid(now.mono + LATE);
             return self
@@ -425,20 +425,7 @@ impl Client {
                 .views
                 .keep_if(is_current, attr.ino, now.mono);
         }
-        let brief = pages::keep_attr(&mut self.parts.content_context(), now, attr);
-        let parts = &mut self.parts;
-        let is_calm = attr.ctime <= now.wall.earlier_by(ATTR_KEPT_MAX);
-        // The views of a directory's other parts may end sooner.
-        if brief.is_zero() || term == AttrTerm::Walk || !is_calm || parts.regions.is_partial(attr) {
-            return brief;
-        }
-        // The view alone covers a file's pages too, since it excludes other mounts' writes.
-        let lasts = |timeout: &Duration| {
-            parts.session.is_valid(now.mono + LATE + *timeout)
-                && parts.metadata.views.prolong(attr, *timeout, now.mono)
-        };
-        let timeouts = [ATTR_KEPT_MAX, ATTR_KEPT_MAX / 2];
-        timeouts.into_iter().find(lasts).unwrap_or(brief)
+        pages::keep_attr(&mut self.parts.content_context(), now, attr)
     }
 
     /// Whether a directory's entries may lie in several regions. Its attributes then need not show every change.

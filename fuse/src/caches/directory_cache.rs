@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use fuser::ReplyAttr;
+use polyfs_client::kernel_cache::DirVersion;
 use polyfs_client::kernel_cache::listings::Invalidation;
 use polyfs_client::kernel_cache::names::Check;
-use polyfs_client::kernel_cache::{AttrTerm, DirVersion};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::Attr;
 
@@ -38,15 +38,9 @@ impl DirectoryCache {
     pub(crate) fn reply(self: Arc<Self>, attr: Attr, tid: u32, reply: ReplyAttr) {
         let (check, invalidation) = self.report(&attr);
         let (step, converted) = (self.activity.begin(), self.numbers.attr(&attr));
-        // Tools stat a mount point to see whether its mount is alive.
-        let term = match attr.ino == self.numbers.root {
-            true => AttrTerm::Walk,
-            false => AttrTerm::Long,
-        };
-        Arc::clone(&self.names).after(check, tid, move |has_passed| {
+        Arc::clone(&self.names).after(check, move || {
             match invalidation {
-                None if !has_passed => reply.attr(&UNCACHED, &converted),
-                None => reply.attr(&self.client.keep_attr(&attr, term), &converted),
+                None => reply.attr(&self.client.keep_attr(&attr), &converted),
                 Some(invalidation) => {
                     Arc::clone(&self.listings)
                         .after(invalidation, tid, move || reply.attr(&UNCACHED, &converted))

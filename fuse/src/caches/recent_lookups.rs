@@ -43,7 +43,7 @@ struct Lookup {
 pub(crate) struct SecondName {
     /// The name of the previous lookup.
     pub(crate) first: Place,
-    /// The caller has just got ESTALE for the second name, or the kernel may have that name already.
+    /// The caller has just got ESTALE for the second name.
     is_repeated: bool,
 }
 
@@ -75,21 +75,6 @@ impl RecentLookups {
             first: last.place.clone(),
             is_repeated: last.refused.as_ref() == Some(place),
         })
-    }
-
-    /// As [`Self::second_name`], for a caller that may have taken the name `first` from the kernel's cache.
-    pub(crate) fn cached_first(
-        &self,
-        tid: u32,
-        inode: INodeNo,
-        first: Place,
-        is_move_known: bool,
-    ) -> SecondName {
-        self.found(tid, inode, first.clone());
-        SecondName {
-            first,
-            is_repeated: is_move_known,
-        }
     }
 
     /// The kernel is told that `inode` is at `place`.

@@ -35,7 +35,6 @@ use self::directories::HeldDirectories;
 use self::follow::Relay;
 use self::script::Script;
 pub(crate) use self::told::ToldNames;
-use crate::caches::cached_names::CachedNames;
 use crate::calls::requests::Requests;
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
@@ -57,7 +56,6 @@ pub(crate) struct Events {
     client: ClientHandle,
     requests: Arc<Requests>,
     numbers: Numbers,
-    names: Arc<CachedNames>,
     pub(crate) script: Arc<Script>,
     pub(crate) told: ToldNames,
     pub(crate) directories: HeldDirectories,
@@ -116,13 +114,11 @@ impl Events {
         client: ClientHandle,
         requests: Arc<Requests>,
         numbers: Numbers,
-        names: Arc<CachedNames>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client,
             requests,
             numbers,
-            names,
             script: Arc::default(),
             told: ToldNames::default(),
             directories: HeldDirectories::default(),

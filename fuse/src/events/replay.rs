@@ -48,20 +48,6 @@ pub(super) enum Step {
     MoveSelf(INodeNo, FileKind),
 }
 
-impl Step {
-    /// The names that it adds or removes. The kernel must not have them cached, since their lookups get scripted replies.
-    pub(super) const fn changed_entries(&self) -> [Option<&Entry>; 2] {
-        match self {
-            Self::Create(entry, _) | Self::Delete(entry, _) => [Some(entry), None],
-            Self::Move(from, to, _) => [from.as_ref(), to.as_ref()],
-            Self::MoveDirectory(from, to, _) => [Some(from), Some(to)],
-            Self::Touch(..) | Self::TouchSelf(..) | Self::UnlinkSelf(..) | Self::MoveSelf(..) => {
-                [None, None]
-            }
-        }
-    }
-}
-
 /// Why a step raised no event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {

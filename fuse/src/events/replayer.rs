@@ -24,7 +24,6 @@ pub(super) type Done = (Vec<bool>, Option<Failure>);
 
 pub(super) struct Replayer<'a> {
     events: &'a Events,
-    tid: u32,
     jobs: mpsc::Sender<Job>,
     /// With whether the mount was busy meanwhile.
     done: mpsc::Receiver<(Done, bool)>,
@@ -50,7 +49,6 @@ impl<'a> Replayer<'a> {
         events.requests.replayers.set_own(Some(tid));
         Ok(Self {
             events,
-            tid,
             jobs,
             done,
             batch: 4,
@@ -61,15 +59,16 @@ impl<'a> Replayer<'a> {
     pub(super) fn run(&mut self, mut job: Job) -> Done {
         let (client, is_full) = (&self.events.client, job.len() >= self.batch);
         job.truncate(self.batch);
-        let entries = job
-            .iter()
-            .flatten()
-            .flat_map(Step::changed_entries)
-            .flatten();
-        let entries = entries.map(|it| (self.events.numbers.ino(it.dir), it.name.clone()));
-        let entries = Vec::from_iter(entries);
-        let (began, (done, was_busy)) =
-            (self.events.names).uncached(self.tid, &entries, || (client.now(), self.submit(job)));
+        let began = client.now();
+        let _ = self.jobs.send(job);
+        let (done, was_busy) = loop {
+            match self.done.recv_timeout(PATIENCE) {
+                Err(RecvTimeoutError::Timeout) => {
+                    self.events.requests.replayers.end_stuck_query(client)
+                }
+                done => break done.expect("the replaying thread ends only with this one"),
+            }
+        };
         let took = client.now().since(began);
         self.batch = match took > HOLD_MAX {
             true => (self.batch / 2).max(4),
@@ -80,18 +79,6 @@ impl<'a> Replayer<'a> {
             std::thread::sleep(took);
         }
         done
-    }
-
-    fn submit(&self, job: Job) -> (Done, bool) {
-        let _ = self.jobs.send(job);
-        loop {
-            match self.done.recv_timeout(PATIENCE) {
-                Err(RecvTimeoutError::Timeout) => {
-                    (self.events.requests.replayers).end_stuck_query(&self.events.client);
-                }
-                done => return done.expect("the replaying thread ends only with this one"),
-            }
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use fuser::{Errno, INodeNo, ReplyAttr, TimeOrNow};
-use polyfs_client::kernel_cache::{AttrReply, AttrRequest, AttrTerm};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_page_cache::{self as cache, Access, Event, Report, Rollback};
 use polyfs_schema::attr::{Attr, FileKind, SetAttr, without_set_id};
 use polyfs_schema::place::Ino;
@@ -76,13 +76,8 @@ pub(crate) fn get(
             let report = if seeks { Report::End } else { report };
             let reply = move |mut attr, is_cacheable: bool| {
                 let is_hidden = !is_refresh && hide_own_writes(&this, purpose, &mut attr);
-                // Without a cached name, the next LOOKUP replaces them anyway.
-                let term = match this.dirs.names.is_in_use(ino) {
-                    true => AttrTerm::Long,
-                    false => AttrTerm::Walk,
-                };
                 let timeout = match is_cacheable && !is_hidden {
-                    true => this.client.keep_attr(&attr, term),
+                    true => this.client.keep_attr(&attr),
                     false => UNCACHED,
                 };
                 reply.attr(&timeout, &this.numbers.attr(&attr));

@@ -3,14 +3,12 @@
 //! The reply's attributes may have a timeout, like those of GETATTR: the kernel ignores both if an invalidation overtakes
 //! them (`attr_version`). It does not check other replies.
 
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyEntry};
-use polyfs_client::kernel_cache::names::{Entry, Found};
-use polyfs_client::kernel_cache::{AttrRequest, AttrTerm};
+use polyfs_client::kernel_cache::{AttrRequest, names};
 use polyfs_page_cache::Report;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind};
@@ -18,9 +16,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::caches::dentries::Place;
-use crate::caches::recent_lookups::SecondName;
 use crate::context::Context;
-use crate::events::script;
 use crate::handlers::attributes::hide_own_writes;
 use crate::handlers::{replays, snapshots};
 use crate::mount::users;
@@ -42,56 +38,51 @@ pub(crate) fn lookup(
         (parent, name.to_owned()),
     );
     cx.known.named(parent);
-    // A passive result must not be cached, and the mount's own lookups show no demand.
-    if !cx.requests.replayers.is_own(tid) && !cx.pages.is_own_thread(tid) {
+    // A passive result must not be cached.
+    if !cx.requests.replayers.is_own(tid) {
         cx.dirs.names.begin_lookup(tid, dir);
     }
     cx.dirs.listings.looked_up(dir);
     let this = Arc::clone(cx);
     resolve(cx, caller, place.clone(), move |outcome| {
+        let names = &this.dirs.names;
+        let grant = names.end_lookup(tid, dir, place.1.as_bytes(), &outcome);
         if let Ok(Reply::Attr(attr)) = &outcome {
             let number = this.numbers.number(attr.ino);
             this.events.tell(number, attr, parent, place.1.as_bytes());
         }
-        let is_snapshots = dir == this.numbers.root && place.1 == snapshots::NAME;
         match outcome {
             Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {
-                let (name, found) = (place.1.clone(), Found::Directory(attr.ino));
-                let reply = |timeout| found_directory(&this, tid, place, &attr, timeout, reply);
-                (this.dirs.names).end_lookup(tid, (dir, name.as_bytes()), found, reply);
+                found_directory(&this, tid, place, &attr, grant.is_some(), reply);
             }
-            Ok(Reply::Attr(attr)) => found_file(&this, caller, place, attr, reply),
-            Err(FsError::NotFound) if !is_snapshots => found_nothing(&this, tid, &place, reply),
+            Ok(Reply::Attr(attr)) => {
+                this.dentries.shown_none(tid, place);
+                found_file(&this, caller, attr, reply);
+            }
+            Err(FsError::NotFound) if dir == this.numbers.root && place.1 == snapshots::NAME => {
+                this.dentries.shown_none(tid, place);
+                snapshots::lookup_directory(&this, caller, reply);
+            }
+            Err(FsError::Io) if this.requests.replayers.is_own(tid) => {
+                reply.error(replays::UNAVAILABLE)
+            }
+            Err(FsError::Io) => fail(&this, tid, place, reply),
+            // The kernel keeps the name.
+            Err(FsError::Interrupted) => reply.error(Errno::EINTR),
             other => {
-                this.dirs.names.end_uncached(tid);
-                match other {
-                    Err(FsError::NotFound) => {
-                        this.dentries.shown_none(tid, place);
-                        snapshots::lookup_directory(&this, caller, reply);
-                    }
-                    Err(FsError::Io) if this.requests.replayers.is_own(tid) => {
-                        reply.error(replays::UNAVAILABLE);
-                    }
-                    Err(FsError::Io) => fail(&this, tid, place, reply),
-                    // The kernel keeps the name.
-                    Err(FsError::Interrupted) => reply.error(Errno::EINTR),
-                    other => {
-                        this.dentries.shown_none(tid, place);
-                        reply.error(failure(other));
-                    }
-                }
+                this.dentries.shown_none(tid, place);
+                reply.error(failure(other));
             }
         }
+        names.replied(grant);
     });
 }
 
-fn entry(cx: &Context, (parent, name): &Place) -> Entry {
-    (cx.numbers.ino(*parent), name.as_bytes().to_vec())
-}
-
-fn call(cx: &Context, place: &Place) -> Call {
-    let (dir, name) = entry(cx, place);
-    Call::Lookup { dir, name }
+fn call(cx: &Context, (parent, name): &Place) -> Call {
+    Call::Lookup {
+        dir: cx.numbers.ino(*parent),
+        name: name.as_bytes().to_vec(),
+    }
 }
 
 fn inode(cx: &Context, outcome: &Outcome) -> Option<INodeNo> {
@@ -113,59 +104,27 @@ fn resolve(
     cx.call(caller, call(cx, &place), move |outcome| {
         // A replay finds a moved inode under both of its names on purpose.
         let found = inode(&this, &outcome).filter(|_| !this.requests.replayers.is_own(tid));
-        let second = found.and_then(|it| second_name(&this, tid, it, &place));
+        let second = found.and_then(|it| this.recent_lookups.second_name(tid, it, &place));
         let Some((found, second)) = found.zip(second) else {
             return done(noted(&this, tid, place, outcome));
         };
         let cx = Arc::clone(&this);
         this.call(caller, call(&this, &second.first), move |first| {
             let has_moved = inode(&cx, &first) != Some(found);
-            if !has_moved {
-                return resolve_again(&cx, caller, place, done);
-            }
-            cx.dirs
-                .names
-                .note_move(tid, cx.numbers.ino(found), &entry(&cx, &place));
             // Reading the caller's memory can block.
             cx.invalidator.clone().run(move |_| {
-                if second.is_refused(new_names::is_renaming_to(tid, &place.1)) {
+                if has_moved && second.is_refused(new_names::is_renaming_to(tid, &place.1)) {
                     cx.recent_lookups.refused(tid, found, &place);
                     return done(Err(FsError::Stale));
                 }
-                resolve_again(&cx, caller, place, done);
+                // The first result may have been recalled by now.
+                let this = Arc::clone(&cx);
+                cx.call(caller, call(&cx, &place), move |outcome| {
+                    done(noted(&this, tid, place, outcome));
+                });
             });
         });
     });
-}
-
-/// The first result may have been recalled by now.
-fn resolve_again(
-    cx: &Arc<Context>,
-    caller: Caller,
-    place: Place,
-    done: impl FnOnce(Outcome) + Send + 'static,
-) {
-    let this = Arc::clone(cx);
-    cx.call(caller, call(cx, &place), move |outcome| {
-        done(noted(&this, caller.tid, place, outcome));
-    });
-}
-
-/// Whether the caller may have found the inode under another name just before, by a lookup or in the kernel's cache.
-fn second_name(cx: &Context, tid: u32, found: INodeNo, place: &Place) -> Option<SecondName> {
-    cx.recent_lookups
-        .second_name(tid, found, place)
-        .or_else(|| {
-            let former =
-                (cx.dirs.names).former_name(tid, cx.numbers.ino(found), &entry(cx, place))?;
-            // A directory has only one name in the kernel.
-            if cx.dentries.at(place.0, &place.1) == Some(found) {
-                return None;
-            }
-            let (dir, name) = former.entry;
-            let first = (cx.numbers.number(dir), OsString::from_vec(name));
-            Some((cx.recent_lookups).cached_first(tid, found, first, former.is_move_known))
-        })
 }
 
 fn noted(cx: &Context, tid: u32, place: Place, outcome: Outcome) -> Outcome {
@@ -193,30 +152,12 @@ fn fail(cx: &Context, tid: u32, place: Place, reply: ReplyEntry) {
     }));
 }
 
-fn found_nothing(cx: &Context, tid: u32, place: &Place, reply: ReplyEntry) {
-    cx.dentries.shown_none(tid, place.clone());
-    let reply = |timeout| match timeout {
-        // Inode 0 is ENOENT with a timeout.
-        Some(timeout) => {
-            let attr = script::empty_attr(INodeNo(0), FileKind::Regular);
-            reply.entry_with_ttls(&UNCACHED, &timeout, &attr, Generation(0));
-        }
-        None => reply.error(Errno::ENOENT),
-    };
-    let entry = (cx.numbers.ino(place.0), place.1.as_bytes());
-    cx.dirs.names.end_lookup(tid, entry, Found::Nothing, reply);
-}
-
-fn found_file(cx: &Arc<Context>, caller: Caller, place: Place, attr: Attr, reply: ReplyEntry) {
-    cx.dentries.shown_none(caller.tid, place.clone());
+fn found_file(cx: &Arc<Context>, caller: Caller, attr: Attr, reply: ReplyEntry) {
     cx.files.named(cx.numbers.number(attr.ino));
     let this = Arc::clone(cx);
-    // The name is granted only now: the wait for the file's size may need a walk through its directory.
-    let reply = move |mut attr: Attr, is_cacheable: bool| {
+    let reply = move |mut attr, is_cacheable: bool| {
         let is_hidden = hide_own_writes(&this, AttrRequest::Entry, &mut attr);
-        let reply = |timeout| send(&this, &attr, is_cacheable && !is_hidden, timeout, reply);
-        let entry = (this.numbers.ino(place.0), place.1.as_bytes());
-        (this.dirs.names).end_lookup(caller.tid, entry, Found::File(attr.ino), reply);
+        send(&this, &attr, is_cacheable && !is_hidden, reply);
     };
     cx.pages
         .report_attr(caller.through(None), Report::Entry, attr, reply);
@@ -227,14 +168,15 @@ fn found_directory(
     tid: u32,
     place: Place,
     attr: &Attr,
-    timeout: Option<Duration>,
+    caches_name: bool,
     reply: ReplyEntry,
 ) {
     let (parent, converted) = (place.0, cx.numbers.attr(attr));
     let directory = converted.ino;
     let old = cx.dentries.found(directory, parent, &place.1);
     if old.is_some() {
-        cx.dirs.names.moved(attr.ino, &entry(cx, &place));
+        let entry = (cx.numbers.ino(parent), place.1.as_bytes().to_vec());
+        cx.dirs.names.moved(attr.ino, &entry);
     }
     cx.dentries.shown(tid, directory, place);
     if let Some((old_parent, old_name)) = old {
@@ -251,21 +193,15 @@ fn found_directory(
             drop(step);
         });
     }
-    send(cx, attr, true, timeout, reply);
+    if caches_name {
+        // The GETATTR that follows shows when the kernel has started the entry's timeout.
+        reply.entry_with_ttls(&UNCACHED, &names::TIMEOUT, &converted, Generation(0));
+    } else {
+        send(cx, attr, true, reply);
+    }
 }
 
-/// `timeout` is that of the entry.
-fn send(
-    cx: &Context,
-    attr: &Attr,
-    is_cacheable: bool,
-    timeout: Option<Duration>,
-    reply: ReplyEntry,
-) {
-    if let Some(timeout) = timeout {
-        // The GETATTR that follows shows when the kernel has started the entry's timeout.
-        return reply.entry_with_ttls(&UNCACHED, &timeout, &cx.numbers.attr(attr), Generation(0));
-    }
+fn send(cx: &Context, attr: &Attr, is_cacheable: bool, reply: ReplyEntry) {
     let number = cx.numbers.number(attr.ino);
     // An inode that the kernel does not have yet cannot be invalidated.
     // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
@@ -275,7 +211,7 @@ fn send(
         && !cx.acls.contains(number)
         && (attr.kind != FileKind::Directory || cx.dirs.is_current(attr));
     let timeout = match is_cacheable {
-        true => cx.client.keep_attr(attr, AttrTerm::Walk),
+        true => cx.client.keep_attr(attr),
         false => UNCACHED,
     };
     reply.entry_with_ttls(&timeout, &UNCACHED, &cx.numbers.attr(attr), Generation(0));

@@ -34,7 +34,7 @@ pub(crate) fn make(
     let (pages, numbers) = (Arc::clone(&cx.pages), cx.numbers);
     let (dentries, name) = (Arc::clone(&cx.dentries), name.to_owned());
     let events = Arc::clone(&cx.events);
-    cx.change_names(caller, call, move |outcome| {
+    cx.call(caller, call, move |outcome| {
         if let Ok(Reply::Attr(attr)) = &outcome
             && attr.kind == FileKind::Directory
         {
@@ -47,7 +47,7 @@ pub(crate) fn make(
 
 pub(crate) fn link(cx: &Context, caller: Caller, call: Call, reply: ReplyEntry) {
     let (pages, numbers) = (Arc::clone(&cx.pages), cx.numbers);
-    cx.change_names(caller, call, move |outcome| {
+    cx.call(caller, call, move |outcome| {
         send_entry(&pages, numbers, caller, outcome, reply)
     });
 }
@@ -83,7 +83,7 @@ pub(crate) fn remove_dir(cx: &Context, request: &Request, at: Place, reply: Repl
     let (dir, name) = entry;
     let call = Call::RemoveDir { dir, name, victim };
     let dentries = Arc::clone(&cx.dentries);
-    cx.change_names(request, call, move |outcome| {
+    change_name(cx, request, call, move |outcome| {
         if matches!(outcome, Ok(_) | Err(FsError::Stale)) {
             dentries.none_at(at);
         }
@@ -94,10 +94,17 @@ pub(crate) fn remove_dir(cx: &Context, request: &Request, at: Place, reply: Repl
     });
 }
 
-pub(crate) fn unlink(cx: &Context, request: &Request, call: Call, reply: ReplyEmpty) {
-    cx.change_names(request, call, move |outcome| match outcome {
-        Ok(_) => reply.ok(),
-        Err(error) => reply.error(errno(error)),
+/// A call that removes or moves names which the kernel may cache.
+fn change_name(
+    cx: &Context,
+    request: &Request,
+    call: Call,
+    done: impl FnOnce(Outcome) + Send + 'static,
+) {
+    let end = cx.dirs.names.begin_change(request.pid(), &call);
+    cx.call(request, call, move |outcome| {
+        end(&outcome);
+        done(outcome);
     });
 }
 
@@ -132,7 +139,7 @@ pub(crate) fn rename(
     };
     let (dentries, events) = (Arc::clone(&cx.dentries), Arc::clone(&cx.events));
     let recent_lookups = Arc::clone(&cx.recent_lookups);
-    cx.change_names(request, call, move |outcome| match outcome {
+    change_name(cx, request, call, move |outcome| match outcome {
         Ok(_) => {
             recent_lookups.renamed(&from);
             events.told.forget_all();

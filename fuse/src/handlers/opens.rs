@@ -56,7 +56,6 @@ fn call(
     call: Call,
     done: impl FnOnce(Outcome) + Send + 'static,
 ) {
-    cx.dirs.names.confirm(request.pid());
     if syncfs::precedes_syncfs(request.pid(), flags) {
         cx.mount_sync.before(request, call, done);
     } else {
@@ -137,7 +136,7 @@ pub(crate) fn create(
         flags,
     };
     let (this, numbers) = (Arc::clone(cx), cx.numbers);
-    cx.change_names(caller, call, move |outcome| {
+    cx.call(caller, call, move |outcome| {
         let Ok(Reply::Created(attr, handle)) = outcome else {
             return reply.error(failure(outcome));
         };

@@ -95,18 +95,6 @@ impl Notifier {
         log_failure(dir, sent.wait());
     }
 
-    /// Ends the timeouts of names, which detaches no mount. It waits for the directory's lock.
-    pub(crate) fn expire_names(&self, dir: INodeNo, names: Vec<Vec<u8>>) -> io::Result<()> {
-        let session = self.session;
-        let expire = move |name: Vec<u8>| match expire_name(session, dir, &name) {
-            // ENOENT: the kernel does not have the name.
-            Ok(()) | Err(Errno::ENOENT) => Ok(()),
-            Err(error) => Err(error.into()),
-        };
-        self.submit(move |_| names.into_iter().try_for_each(expire))
-            .wait()
-    }
-
     /// Writes dirty pages back and drops them.
     pub(crate) fn drop_pages(&self, ino: INodeNo, range: Range<u64>) {
         log_failure(ino, self.invalidate(ino, range).wait());
@@ -295,31 +283,6 @@ fn store_unreadable(session: RawFd, ino: INodeNo, offset: u64, bytes: u32) -> ni
     });
     // SAFETY: `parts` has two elements. Only the kernel follows their pointers, for reading, and it checks them.
     Errno::result(unsafe { libc::writev(session, parts.as_ptr(), 2) }).map(drop)
-}
-
-/// fuser sends this only in the first worker, which has seen the kernel's whole offer.
-#[expect(unsafe_code, reason = "the descriptor is known by its number")]
-#[expect(clippy::host_endian_bytes, reason = "FUSE uses the host's byte order")]
-fn expire_name(session: RawFd, dir: INodeNo, name: &[u8]) -> nix::Result<()> {
-    const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
-    const FUSE_EXPIRE_ONLY: u32 = 1;
-    const HEADER_BYTES: u32 = 32;
-    let name_bytes = u32::try_from(name.len()).expect("names are short");
-    let message = [
-        // `fuse_out_header`: length, code and request ID.
-        &(HEADER_BYTES + name_bytes + 1).to_ne_bytes()[..],
-        &FUSE_NOTIFY_INVAL_ENTRY.to_ne_bytes(),
-        &0_u64.to_ne_bytes(),
-        // `fuse_notify_inval_entry_out`: directory, length and flags.
-        &dir.0.to_ne_bytes(),
-        &name_bytes.to_ne_bytes(),
-        &FUSE_EXPIRE_ONLY.to_ne_bytes(),
-        name,
-        &[0],
-    ]
-    .concat();
-    // SAFETY: the kernel only reads `message`, which has this length.
-    Errno::result(unsafe { libc::write(session, message.as_ptr().cast(), message.len()) }).map(drop)
 }
 
 /// Runs `work` on a thread that holds none of the process's descriptors. It must not use or drop any, nor log.

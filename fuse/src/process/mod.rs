@@ -2,7 +2,6 @@
 
 pub(crate) mod caller;
 pub(crate) mod host_tools;
-pub(crate) mod name_changers;
 pub(crate) mod new_names;
 pub(crate) mod preempted;
 pub(crate) mod privileges;

@@ -20,8 +20,7 @@ pub(crate) fn is_creating(tid: u32, name: &str) -> bool {
         .is_some_and(|path| ends_with(&path, name.as_ref()))
 }
 
-/// Whether a thread is renaming something to a path that ends in `name`, if procfs shows it. An exchange has two such
-/// paths. It can block likewise.
+/// Whether a thread is renaming something to a path that ends in `name`, if procfs shows it. It can block likewise.
 pub(crate) fn is_renaming_to(tid: u32, name: &OsStr) -> Option<bool> {
     let (call, arguments) = blocked_call(tid)?;
     match call {
@@ -29,12 +28,6 @@ pub(crate) fn is_renaming_to(tid: u32, name: &OsStr) -> Option<bool> {
         #[cfg(target_arch = "x86_64")]
         libc::SYS_rename => {}
         _ => return Some(false),
-    }
-    if call == libc::SYS_renameat2
-        && arguments[4] & u64::from(libc::RENAME_EXCHANGE) != 0
-        && ends_with(&read_path(tid, arguments[1])?, name)
-    {
-        return Some(true);
     }
     Some(ends_with(&new_path(tid, call, arguments)?, name))
 }
@@ -59,6 +52,7 @@ fn blocked_call(tid: u32) -> Option<(libc::c_long, [u64; 6])> {
 
 #[expect(clippy::host_endian_bytes, reason = "the caller runs on this host")]
 fn new_path(tid: u32, call: libc::c_long, arguments: [u64; 6]) -> Option<Vec<u8>> {
+    let memory = || File::open(format!("/proc/{tid}/mem")).ok();
     let creates = |flags: u64| flags & u64::from(libc::O_CREAT.cast_unsigned()) != 0;
     let index: usize = match call {
         libc::SYS_mkdirat | libc::SYS_mknodat => 1,
@@ -67,7 +61,7 @@ fn new_path(tid: u32, call: libc::c_long, arguments: [u64; 6]) -> Option<Vec<u8>
         libc::SYS_openat if creates(arguments[2]) => 1,
         libc::SYS_openat2 => {
             let mut flags = [0; 8];
-            memory(tid)?.read_exact_at(&mut flags, arguments[2]).ok()?;
+            memory()?.read_exact_at(&mut flags, arguments[2]).ok()?;
             creates(u64::from_ne_bytes(flags)).then_some(1)?
         }
         #[cfg(target_arch = "x86_64")]
@@ -78,16 +72,8 @@ fn new_path(tid: u32, call: libc::c_long, arguments: [u64; 6]) -> Option<Vec<u8>
         libc::SYS_open if creates(arguments[1]) => 0,
         _ => return None,
     };
-    read_path(tid, arguments[index])
-}
-
-fn memory(tid: u32) -> Option<File> {
-    File::open(format!("/proc/{tid}/mem")).ok()
-}
-
-fn read_path(tid: u32, address: u64) -> Option<Vec<u8>> {
-    let (mut memory, mut path) = (memory(tid)?, Vec::new());
-    memory.seek(SeekFrom::Start(address)).ok()?;
+    let (mut memory, mut path) = (memory()?, Vec::new());
+    memory.seek(SeekFrom::Start(arguments[index])).ok()?;
     // Reading past the path's end could fault in a page of this very mount.
     let mut bytes = BufReader::with_capacity(1, memory.take(PATH_BYTES_MAX));
     bytes.read_until(0, &mut path).ok()?;

@@ -39,8 +39,6 @@ pub(crate) struct Features {
     /// Direct writes can safely share the inode's lock (Linux 6.16). On earlier kernels, two that meet a mapping's
     /// write-back both call `fuse_set_nowrite`, and the second hits a `BUG_ON`.
     pub(crate) has_parallel_writes: bool,
-    /// See [`expires_names`].
-    pub(crate) expires_names: bool,
     /// The connection allows at least this many background requests.
     pub(crate) background_max: u16,
 }
@@ -48,16 +46,6 @@ pub(crate) struct Features {
 /// See [`Features::write_back_zeroes`].
 pub(crate) const fn write_back_zeroes(protocol_minor: u32) -> bool {
     protocol_minor >= 44
-}
-
-/// Whether a notification can end the timeout of a name and leave its mounts attached. The flag that says so is offered only
-/// to the first worker, but every kernel from Linux 6.6 has it.
-///
-/// Linux 6.19 to 7.1 may ignore the notification for an absent name, and look for the name before they lock its directory.
-/// Their protocol version is also that of 6.18, and possibly of 7.2.
-fn expires_names(is_offered: bool, protocol_minor: u32, release: &str) -> bool {
-    let is_faulty = protocol_minor == 45 && !release.starts_with("6.18.");
-    (is_offered || protocol_minor >= 39) && !is_faulty
 }
 
 /// The most background requests that the kernel grants to any user, and that the mount has memory for.
@@ -116,12 +104,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Featur
     // Only 0 is refused.
     let _ = config.set_max_background(background_max);
     let _ = config.set_congestion_threshold(CONGESTION_THRESHOLD);
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let offers_expiry = config
-        .capabilities()
-        .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
     Features {
-        expires_names: expires_names(offers_expiry, config.kernel_abi().1, &release),
         background_max,
         maps_direct_files: maps.is_ok(),
         awaits_write_back: config.kernel_abi().1 >= 46,
@@ -130,30 +113,5 @@ pub(crate) fn negotiate(config: &mut KernelConfig, is_inherited: bool) -> Featur
         marks_unprivileged: config
             .capabilities()
             .contains(InitFlags::FUSE_HANDLE_KILLPRIV_V2),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_expired_only_where_that_is_reliable() {
-        for (is_offered, minor, release, expected) in [
-            (false, 32, "5.10.0-35-amd64", false),
-            (false, 38, "6.1.0-40-amd64", false),
-            (true, 38, "6.1.0-40-amd64", true),
-            (false, 41, "6.12.48+deb13-amd64", true),
-            (true, 45, "6.18.3", true),
-            (true, 45, "7.0.0-14-generic", false),
-            (true, 45, "", false),
-            (false, 46, "7.3.0", true),
-        ] {
-            assert_eq!(
-                expires_names(is_offered, minor, release),
-                expected,
-                "{release}"
-            );
-        }
     }
 }

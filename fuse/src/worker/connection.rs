@@ -5,12 +5,11 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::sync::{Arc, Once, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use polyfs_client::DEFERRED_QUEUE;
-use polyfs_client::kernel_cache::names::LIFE_MAX;
 use polyfs_driver::{ClientHandle, CrashJournal as _, ImportError};
 use polyfs_schema::ids::SessionId;
 
@@ -39,8 +38,6 @@ pub struct Connection {
     /// No request is read from this descriptor.
     pub(super) device: OwnedFd,
     pub(super) journal: File,
-    /// Completed once the names and attributes that a crashed worker let the kernel cache have expired.
-    pub(super) caches_expired: Once,
 }
 
 impl Connection {
@@ -51,7 +48,6 @@ impl Connection {
             info,
             device,
             journal: journal.into(),
-            caches_expired: Once::new(),
         }
     }
 
@@ -98,12 +94,6 @@ impl Connection {
         Ok(Journal::load(&self.journal)?.has_queue())
     }
 
-    /// Blocks until the kernel has dropped a dead worker's names and attributes, which no other process can enumerate.
-    pub(super) fn await_expiry(&self) {
-        self.caches_expired
-            .call_once(|| std::thread::sleep(LIFE_MAX));
-    }
-
     /// Commits a dead worker's deferred changes, or records their files as unsaved. It blocks as long as that takes. `start`
     /// creates the client from the journal's records.
     ///
@@ -115,8 +105,6 @@ impl Connection {
     ) -> io::Result<()> {
         let files = Arc::new(OpenFiles::load(&self.journal, 0)?);
         let records = files.with_journal(|it| it.queue_records())?;
-        // The client acknowledges the recalls of the dead worker's views.
-        self.await_expiry();
         match start(&records) {
             Ok(client) => {
                 let (done, finished) = mpsc::channel::<()>();

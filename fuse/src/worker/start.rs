@@ -11,11 +11,12 @@ use std::os::fd::{
 };
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
 use polyfs_client::DEFERRED_QUEUE;
+use polyfs_client::kernel_cache::names;
 use polyfs_client::programs::Fact;
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{Event, OpenMode};
@@ -76,7 +77,6 @@ impl Worker {
             },
             device: first.as_fd().try_clone_to_owned().map_err(failed)?,
             journal: journal::create().map_err(failed)?,
-            caches_expired: Once::new(),
         };
         let queue = connection.open_queue(0).map_err(failed)?;
         let events = Arc::clone(&cx.events);
@@ -176,7 +176,8 @@ impl Worker {
         self.cx.requests.follow_programs();
         if self.follows_crash {
             self.apply_crash(&files);
-            self.connection.await_expiry();
+            // The crashed worker's cached names are unknown, so they must expire.
+            std::thread::sleep(names::LIFE_UNCONFIRMED);
         }
         self.handover.resume();
         self.mounted.take_charge();

@@ -156,29 +156,6 @@ def check_kinds() -> None:
     passed("local changes are not doubled")
 
 
-def check_cached_names() -> None:
-    """A replay needs the lookups that the kernel's cache would save."""
-    cases = {
-        "touch z": ["create {}/z"],
-        "rm x": ["delete {}/x"],
-        "mv x z": ["from {}/x", "to {}/z"],
-        "mv x y": ["from {}/x", "to {}/y"],
-        "mv sub z": ["from {}/sub", "to {}/z"],
-    }
-    dirs = [f"calm{number}" for number in range(len(cases))]
-    for name in dirs:
-        sh(f"mkdir -p b/{name}/sub; touch b/{name}/x b/{name}/y; ls a/{name}")
-    # The timeouts grow while a directory does not change.
-    time.sleep(2.1)
-    for name, (script, wanted) in zip(dirs, cases.items(), strict=True):
-        watcher = Watcher("a", name)
-        for entry in 6 * ["x", "y", "z", "sub"]:
-            os.path.exists(f"a/{name}/{entry}")
-        watcher.expect(f"cd b/{name}; {script}", *(it.format(name) for it in wanted))
-        watcher.close()
-    passed("changes of names that the kernel caches")
-
-
 def check_surroundings() -> None:
     sh("mkdir -p b/top/cwd b/top/point ro; mount -t tmpfs none a/top/point")
     sh("touch a/top/point/kept; mount --bind a/top ro; mount -o remount,bind,ro ro")
@@ -235,7 +212,6 @@ def check_events() -> None:
     check_kinds()
     print(f"figure median delay {statistics.median(DELAYS):.2f} s")
     print(f"figure worst {max(DELAYS):.2f} s")
-    check_cached_names()
     check_surroundings()
     check_scopes()
 
@@ -508,7 +484,6 @@ if __name__ == "__main__":
     if CASE == "mounted":
         await_events("a", "b")
         check_kinds()
-        check_cached_names()
         check_surroundings()
     else:
         main(check_events, check_idle, check_failover, check_faults, check_programs)

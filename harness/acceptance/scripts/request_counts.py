@@ -12,7 +12,6 @@ import sqlite3
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -84,43 +83,6 @@ def turn_of_appends(local: Path, remote: Path) -> Step:
     return lambda: [os.write(fd, bytes(1000)) for fd in files]
 
 
-def calm_names(local: Path, remote: Path, name: str) -> Step:
-    """Probes a name in a directory that has not changed lately."""
-    (remote / "include").mkdir(parents=True)
-    (remote / "include/present").touch()
-    path = local / "include" / name
-    path.exists()
-    time.sleep(2.1)
-    for _ in range(8):
-        path.exists()
-    return path.exists
-
-
-def warm_stat(local: Path, remote: Path) -> Step:
-    return calm_names(local, remote, "present")
-
-
-def stat_of_absent_name(local: Path, remote: Path) -> Step:
-    return calm_names(local, remote, "absent")
-
-
-def occasional_stat(local: Path, remote: Path) -> Step:
-    """The pauses are longer than the shortest timeouts."""
-    stat = warm_stat(local, remote)
-
-    def step() -> None:
-        time.sleep(0.04)
-        stat()
-
-    return step
-
-
-def expires_names() -> bool:
-    """Other kernels cache no absent names, and the others only briefly."""
-    version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
-    return not (6, 19) <= version <= (7, 2)
-
-
 def count(trace: Path, prepare: Callable[[Path, Path], Step], name: str, kinds: str) -> int:
     step = prepare(Path(sys.argv[1], name), Path(sys.argv[2], name))
     step()
@@ -148,10 +110,6 @@ def main() -> None:
             check(trace, direct_write_from_unaligned_buffer, 1, 2)
             check(trace, cached_write, 1, 1)
             check(trace, warm_read, 0, 0)
-            check(trace, warm_stat, 0, 0)
-            if expires_names():
-                check(trace, stat_of_absent_name, 0, 0)
-                check(trace, occasional_stat, 0, 1, "LOOKUP")
             check(trace, database_commit, 1, 4)
             # The other requests, such as those for inotify, depend on the time.
             check(trace, turn_of_appends, 1, 2, "WRITE|XATTR|DIR")

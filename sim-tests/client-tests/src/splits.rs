@@ -1,6 +1,5 @@
 //! How a mount handles region splits, and directories that span several regions.
 
-use polyfs_client::kernel_cache::AttrTerm;
 use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, SetAttr, SetTime};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, SessionId};
@@ -137,8 +136,7 @@ fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
             cluster.trace.sent
         );
         assert_eq!(dir.size, u64::from(number) + 1);
-        let kept = cluster.clients[0].keep_attr(cluster.now, &dir, AttrTerm::Walk);
-        assert_eq!(kept, ATTR_KEPT);
+        assert_eq!(cluster.clients[0].keep_attr(cluster.now, &dir), ATTR_KEPT);
     }
 }
 

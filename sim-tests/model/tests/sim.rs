@@ -461,8 +461,6 @@ fn acls_temporary_files_and_whiteouts_are_linearizable() {
 #[test]
 fn names_that_the_kernel_caches_are_linearizable() {
     let required = [
-        "absent name resolved by the kernel",
-        "cached name expired",
         "cached name found stale",
         "cached name verified",
         "name resolved by the kernel",

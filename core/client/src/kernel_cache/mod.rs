@@ -3,9 +3,7 @@
 //! The kernel checks a directory's attributes before it uses a cached name in it, or starts a cached listing of it. Those
 //! attributes are coherent, so both caches are validated whenever the mount reports them. Recalls never wait for either.
 
-pub mod former_names;
 pub mod listings;
-pub mod name_policy;
 pub mod names;
 
 use polyfs_schema::attr::Attr;
@@ -23,17 +21,7 @@ pub enum AttrRequest {
     Stat,
 }
 
-/// How long the kernel may cache attributes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AttrTerm {
-    /// For about one path walk.
-    Walk,
-    /// For up to a second, if the inode has not changed lately. The kernel must hold the inode until it has stored the
-    /// reply, as it does for GETATTR: an evicted inode cannot be invalidated.
-    Long,
-}
-
-/// How the kernel gets a regular file's attributes.
+/// How the kernel gets them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttrReply {
     /// As they are. If mtime or size have changed, it drops the file's pages.

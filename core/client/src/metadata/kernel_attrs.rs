@@ -1,4 +1,4 @@
-//! Tracks the attributes that the kernel may cache (P11).
+//! Tracks the attributes that the kernel may cache briefly (P11).
 //!
 //! They are invalidated before a recall is acknowledged and before this mount sends a change. Cached names and
 //! listings depend on that ([`crate::kernel_cache`]).
@@ -14,19 +14,12 @@ use polyfs_schema::time::Instant;
 
 /// The longest delay between a reply and the start of the kernel's cache timeout.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
-/// The timeout of attributes that have not changed for as long, if their view lasts.
-pub(crate) const ATTR_KEPT_MAX: Duration = Duration::from_secs(1);
-/// The most inodes with a long timeout.
-const PROLONGED_MAX: usize = 16_384;
 
 /// The inodes whose attributes the kernel may cache.
 #[derive(Debug, Default)]
 pub(super) struct KernelAttrs {
     /// When each was returned.
     told: SortedMap<Ino, Instant>,
-    /// Likewise, those with a long timeout. They leave the others their room.
-    prolonged: SortedMap<Ino, Instant>,
-    next_sweep: Instant,
     /// Pending invalidations.
     outdated: Vec<Ino>,
 }
@@ -43,28 +36,14 @@ impl KernelAttrs {
         room
     }
 
-    pub(super) fn prolong(&mut self, ino: Ino, now: Instant) -> bool {
-        if now >= self.next_sweep {
-            self.next_sweep = now + LATE;
-            (self.prolonged).retain(|_, told| now < *told + LATE + ATTR_KEPT_MAX);
-        }
-        let room = self.prolonged.len() < PROLONGED_MAX;
-        if room {
-            self.prolonged.insert(ino, now);
-        }
-        room
-    }
-
     pub(super) fn drop(&mut self, ino: Ino) {
-        let told = self.told.remove(&ino).or(self.prolonged.remove(&ino));
-        if told.is_some() && !planted!("kept_not_dropped") {
+        if self.told.remove(&ino).is_some() && !planted!("kept_not_dropped") {
             self.outdated.push(ino);
         }
     }
 
     pub(super) fn drop_all(&mut self) {
-        let mut told = core::mem::take(&mut self.told);
-        told.append(&mut self.prolonged);
+        let told = core::mem::take(&mut self.told);
         self.outdated.extend(told.into_keys());
     }
 

@@ -18,7 +18,6 @@ use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, OpenFlags};
 
 use super::views::{ViewKey, Views};
-use crate::kernel_cache::AttrTerm;
 use crate::port::{CallId, Input, MessageId, Output};
 use crate::routing::Route;
 use crate::{Client, ClientConfig};
@@ -495,40 +494,8 @@ fn attributes_of_an_open_directory_are_kept() {
     }));
     mount.answer(Answer::Viewed(shown.into(), grant(4, 1, 7)));
     let (mono, wall) = (mount.now, Timestamp::default());
-    let kept = mount
-        .client
-        .keep_attr(Now { mono, wall }, &attr(7), AttrTerm::Walk);
+    let kept = mount.client.keep_attr(Now { mono, wall }, &attr(7));
     assert_eq!(kept, ATTR_KEPT);
-}
-
-/// P11: a long timeout ends within the view's term, and a recall ends it sooner.
-#[test]
-fn unchanged_attributes_are_cached_for_as_long_as_their_view_lasts() {
-    let mut mount = Mount::new();
-    let (id, call) = (CallId(1), Call::GetAttr { ino: dir() });
-    mount.give(Input::Call { id, call });
-    let shown = Answer::Meta(Ok(MetaReply::Inode {
-        attr: attr(7),
-        grant: None,
-    }));
-    mount.answer(Answer::Viewed(shown.into(), grant(4, 1, 7)));
-    let mut kept = |term, age_seconds, delay_ms| {
-        let mut wall = attr(7).ctime;
-        wall.seconds += age_seconds;
-        let mono = mount.now + Duration::from_millis(delay_ms);
-        let kept = mount.client.keep_attr(Now { mono, wall }, &attr(7), term);
-        kept.as_millis()
-    };
-    assert_eq!(kept(AttrTerm::Walk, 9, 0), 20);
-    assert_eq!(kept(AttrTerm::Long, 0, 0), 20);
-    let timeouts = [0, 600, 1100, 1600].map(|delay_ms| kept(AttrTerm::Long, 9, delay_ms));
-    assert_eq!(timeouts, [1000, 500, 20, 0]);
-
-    let mut views = Views::default();
-    views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
-    assert!(views.prolong(&attr(7), Duration::from_secs(1), at(1)));
-    assert!(views.recall(GROUP, dir(), LeaseSerial { term: 4, number: 3 }));
-    assert_eq!(views.outdated(), Some(dir()));
 }
 
 /// fstat(2) follows open(2), which follows the path walk that has just returned the same attributes.
@@ -558,9 +525,7 @@ fn attributes_outlast_an_open_under_a_lease() {
         };
         mount.answer(Answer::Viewed(shown(None).into(), views));
         let (mono, wall) = (mount.now, Timestamp::default());
-        let kept = mount
-            .client
-            .keep_attr(Now { mono, wall }, &file, AttrTerm::Walk);
+        let kept = mount.client.keep_attr(Now { mono, wall }, &file);
         assert_eq!(kept, ATTR_KEPT);
         let call = Call::Open {
             ino,

@@ -508,12 +508,6 @@ impl Views {
         self.keep_if(shown, attr.ino, now)
     }
 
-    /// Whether the kernel may cache `attr` for `timeout`, which is at most a second.
-    pub(crate) fn prolong(&mut self, attr: &Attr, timeout: Duration, now: Instant) -> bool {
-        self.attr(attr.ino, now + LATE + timeout) == Some(attr)
-            && self.kernel.prolong(attr.ino, now)
-    }
-
     /// How long the kernel may cache an inode's attributes, if a lease keeps them current.
     pub(crate) fn keep_if(&mut self, is_current: bool, ino: Ino, now: Instant) -> Duration {
         if is_current && self.kernel.tell(ino, now) {

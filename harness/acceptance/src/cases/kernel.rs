@@ -53,7 +53,7 @@ pub(super) const OWN_WRITES: TestCase = TestCase {
 
 pub(super) const REQUEST_COUNTS: TestCase = TestCase {
     id: "kernel-request-counts",
-    title: "warm stats and reads, mappings, SQLite, bulk writes and appends take no further FUSE requests",
+    title: "warm reads, mappings, SQLite, bulk writes and appends take no further FUSE requests",
     requires: Requires::Mount,
     packages: PACKAGES,
     limit: Duration::from_secs(300),

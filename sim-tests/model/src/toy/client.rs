@@ -5,13 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_client::kernel_cache::AttrTerm;
 use polyfs_client::kernel_cache::names::Thread;
 use polyfs_client::port::{CallId, Input, MessageId, Output};
 use polyfs_client::{Client, ClientConfig};
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
-use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Levels;
@@ -87,17 +85,17 @@ impl Mount {
     }
 
     /// The reply that the kernel gives from its cache, if any.
-    fn keeps(&self, call: &Call, now: u64) -> Option<Outcome> {
+    fn keeps(&self, call: &Call, now: u64) -> Option<Attr> {
         let attr = |ino: Ino| {
             let (attr, until) = self.kept.get(&ino)?;
-            (now < *until).then(|| Ok(Reply::Attr(attr.clone())))
+            (now < *until).then(|| attr.clone())
         };
         match call {
             Call::GetAttr { ino } => attr(*ino),
             // A walk checks the directory's permissions first.
             Call::Lookup { dir, name } => attr(*dir)
                 .and(self.dentries.get(*dir, name, Instant(now)))
-                .and_then(|found| found.ino().map_or(Some(Err(FsError::NotFound)), attr)),
+                .and_then(attr),
             _ => None,
         }
     }
@@ -105,9 +103,7 @@ impl Mount {
     /// The next step of a walk through a cached name.
     fn next_of_walk(&self, now: u64) -> Option<Call> {
         let ((dir, name), child) = self.dentries.latest(Instant(now))?;
-        let mut stats = std::iter::once(dir)
-            .chain(child.ino())
-            .map(|ino| Call::GetAttr { ino });
+        let mut stats = [dir, child].into_iter().map(|ino| Call::GetAttr { ino });
         Some(
             stats
                 .find(|stat| self.keeps(stat, now).is_none())
@@ -121,19 +117,15 @@ impl Mount {
             && let Ok(Reply::Attr(attr)) = outcome
             && self.dentries.admits(&self.client, attr, now.mono)
         {
-            let term = match call {
-                Call::GetAttr { .. } => AttrTerm::Long,
-                _ => AttrTerm::Walk,
-            };
-            self.keep(attr, term, now);
+            self.keep(attr, now);
         }
         if let Call::Rename { dir, to_dir, .. } = call {
             self.kept.retain(|ino, _| ino != dir && ino != to_dir);
         }
     }
 
-    fn keep(&mut self, attr: &Attr, term: AttrTerm, now: Now) {
-        let keep = self.client.keep_attr(now, attr, term);
+    fn keep(&mut self, attr: &Attr, now: Now) {
+        let keep = self.client.keep_attr(now, attr);
         if !keep.is_zero() {
             self.kept
                 .insert(attr.ino, (attr.clone(), (now.mono + keep).0));
@@ -573,12 +565,12 @@ impl World {
                 ..CallContext::default()
             },
         );
-        if let Some(outcome) = mount.keeps(&call, now) {
+        if let Some(attr) = mount.keeps(&call, now) {
             self.mark(match call {
-                Call::Lookup { .. } if outcome.is_err() => "absent name resolved by the kernel",
                 Call::Lookup { .. } => "name resolved by the kernel",
                 _ => "answered by the kernel",
             });
+            let outcome = Ok(Reply::Attr(attr));
             let ended = Event::Ended {
                 client,
                 id,
@@ -662,12 +654,8 @@ impl World {
         if mount.dentries.awaits(id) {
             let is_stale = mount.dentries.is_stale(id, &outcome, now.mono);
             if let Some(attr) = mount.dentries.verify(id, &outcome, now.mono) {
-                mount.keep(&attr, AttrTerm::Long, now);
-                self.mark(if is_stale {
-                    "cached name expired"
-                } else {
-                    "cached name verified"
-                });
+                mount.keep(&attr, now);
+                self.mark("cached name verified");
             } else if is_stale {
                 self.mark("cached name found stale");
             }
@@ -718,7 +706,7 @@ impl World {
         let synced = matches!((&call, &outcome), (Call::Sync { .. }, Ok(_)));
         let outcome = self.tell_program((client, thread), &call, outcome);
         // After EIO at the deadline, the outcome is unknown.
-        if outcome != Err(FsError::Io) {
+        if outcome != Err(polyfs_schema::error::FsError::Io) {
             self.history.end(event, outcome);
         } else if took < CALL_DEADLINE / 2 && !lost {
             self.early_errors.push((took, event));

@@ -2,24 +2,21 @@
 
 use polyfs_client::Client;
 use polyfs_client::kernel_cache::DirVersion;
-use polyfs_client::kernel_cache::name_policy::NamePolicy;
-use polyfs_client::kernel_cache::names::{
-    Check, Entry, Found, KernelNames, Thread, changed_entries,
-};
+use polyfs_client::kernel_cache::names::{Check, Entry, KernelNames, TIMEOUT, Thread};
 use polyfs_client::port::CallId;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::{Call, Outcome, RenameMode};
+use polyfs_schema::vfs::{Call, Outcome, RenameMode, Reply};
 
-/// What a name leads to, and when the entry expires.
-type Dentry = (Found, Instant);
+/// An inode, and when the entry expires. Nothing invalidates it earlier.
+type Dentry = (Ino, Instant);
 
 pub(super) struct Dentries {
     names: KernelNames,
     cached: SortedMap<Entry, Dentry>,
-    /// What each running change does to the cache if it succeeds.
+    /// What each running rmdir or rename does to the cache if it succeeds.
     changes: SortedMap<Thread, Vec<(Entry, Option<Dentry>)>>,
     /// Withheld attributes, by the lookup that verifies their next name.
     withheld: SortedMap<CallId, (Attr, Check, Name)>,
@@ -29,9 +26,9 @@ pub(super) struct Dentries {
 }
 
 impl Dentries {
-    pub(super) fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self {
-            names: KernelNames::new(NamePolicy::eager()),
+            names: KernelNames::caching_from(1),
             cached: SortedMap::new(),
             changes: SortedMap::new(),
             withheld: SortedMap::new(),
@@ -40,36 +37,46 @@ impl Dentries {
         }
     }
 
-    pub(super) fn get(&self, dir: Ino, name: &Name, now: Instant) -> Option<Found> {
+    pub(super) fn get(&self, dir: Ino, name: &Name, now: Instant) -> Option<Ino> {
         let (child, expires) = self.cached.get(&(dir, name.clone()))?;
         (now < *expires).then_some(*child)
     }
 
-    /// The entry that stays cached longest.
-    pub(super) fn latest(&self, now: Instant) -> Option<(Entry, Found)> {
+    /// The entry that stays cached longest, and its inode.
+    pub(super) fn latest(&self, now: Instant) -> Option<(Entry, Ino)> {
         let (entry, (child, expires)) = self.cached.iter().max_by_key(|(_, dentry)| dentry.1)?;
         (now < *expires).then(|| (entry.clone(), *child))
     }
 
     /// A call reaches the adapter.
     pub(super) fn begin(&mut self, thread: Thread, call: &Call, now: Instant) {
-        let entries = changed_entries(call);
-        if let Call::Lookup { dir, .. } = call {
-            return self.names.begin_lookup(thread, *dir, now);
-        } else if entries.is_empty() {
-            return self.names.confirm(thread, now);
-        }
-        let present = |entry: &Entry| self.cached.get(entry).filter(|it| it.0 != Found::Nothing);
-        let arrivals = match (call, &entries[..]) {
-            (Call::Rename { mode, .. }, [from, to]) => {
-                let back = present(to).filter(|_| *mode == RenameMode::Exchange);
-                [back.copied(), present(from).copied()]
+        match call {
+            Call::Lookup { dir, .. } => self.names.begin_lookup(thread, *dir, now),
+            Call::RemoveDir { dir, name, .. } => {
+                self.changes
+                    .insert(thread, vec![((*dir, name.clone()), None)]);
+                self.names.begin_removal(thread, (*dir, name.clone()), now);
             }
-            _ => [None, None],
-        };
-        self.changes
-            .insert(thread, entries.into_iter().zip(arrivals).collect());
-        self.names.begin_change(thread, call, now);
+            Call::Rename {
+                dir,
+                name,
+                to_dir,
+                to_name,
+                mode,
+                ..
+            } => {
+                let (from, to) = ((*dir, name.clone()), (*to_dir, to_name.clone()));
+                let exchange = *mode == RenameMode::Exchange;
+                let [source, target] = [&from, &to].map(|entry| self.cached.get(entry).copied());
+                let moves = vec![
+                    (from.clone(), target.filter(|_| exchange)),
+                    (to.clone(), source),
+                ];
+                self.changes.insert(thread, moves);
+                self.names.begin_rename(thread, [from, to], exchange, now);
+            }
+            _ => self.names.confirm(thread, now),
+        }
     }
 
     /// The adapter replies.
@@ -82,18 +89,18 @@ impl Dentries {
         now: Instant,
     ) {
         if let Some(moves) = self.changes.remove(&thread) {
-            self.names.end_change(thread, outcome.is_ok(), now);
+            self.names.end_change(thread, outcome.is_ok());
             for (entry, dentry) in moves.into_iter().filter(|_| outcome.is_ok()) {
                 self.cached.remove(&entry);
                 self.cached.extend(dentry.map(|dentry| (entry, dentry)));
             }
         } else if let Call::Lookup { dir, name } = call {
-            let found = Found::of(outcome).filter(|_| !client.spans_regions(*dir));
-            let named = found.map(|found| (&name[..], found));
-            if let Some((granted, found)) = self.names.end_lookup(thread, named, now).zip(found) {
-                self.names.replied(granted, now);
+            let child = directory(outcome).filter(|_| !client.spans_regions(*dir));
+            let found = child.map(|child| (&name[..], child));
+            if let Some((id, child)) = self.names.end_lookup(thread, found, now).zip(child) {
+                self.names.replied(id, now);
                 self.cached
-                    .insert((*dir, name.clone()), (found, now + granted.timeout));
+                    .insert((*dir, name.clone()), (child, now + TIMEOUT));
             }
         }
     }
@@ -101,9 +108,7 @@ impl Dentries {
     /// Whether the kernel may cache these attributes at once.
     pub(super) fn admits(&mut self, client: &Client, attr: &Attr, now: Instant) -> bool {
         let version = (!client.spans_regions(attr.ino)).then(|| DirVersion::of(attr));
-        let is_directory = attr.kind == FileKind::Directory;
-        let check = is_directory.then(|| self.names.check(attr.ino, version, now));
-        let Some(check) = check.flatten() else {
+        let Some(check) = self.names.check(attr.ino, version, now) else {
             return true;
         };
         self.withhold(attr.clone(), check);
@@ -124,7 +129,7 @@ impl Dentries {
             .withheld
             .get(&id)
             .and_then(|(attr, _, name)| self.get(attr.ino, name, now));
-        cached.is_some() && cached != Found::of(outcome)
+        cached.is_some() && cached != directory(outcome)
     }
 
     pub(super) fn awaits(&self, id: CallId) -> bool {
@@ -134,25 +139,20 @@ impl Dentries {
     /// Takes the outcome of one of [`Self::lookups`]. Returns the attributes that it releases.
     pub(super) fn verify(&mut self, id: CallId, outcome: &Outcome, now: Instant) -> Option<Attr> {
         let (attr, mut check, name) = self.withheld.remove(&id)?;
-        let is_current = (self.names).verify(&mut check, &name, Found::of(outcome), now);
-        // The notification would wait for a running change, which holds the directory's lock.
-        let mut changing = self.changes.values().flatten();
-        if !is_current
-            && changing.all(|(entry, _)| entry.0 != attr.ino)
-            && let Some(expiry) = self.names.expiry(&check, now)
-        {
-            for name in expiry.names() {
-                self.cached.remove(&(attr.ino, name));
-            }
-            self.names.expired(&expiry);
-        }
+        let is_current = self.names.verify(&mut check, &name, directory(outcome));
         if self.names.passes(&check, now) {
             return Some(attr);
         }
-        // A name that is still listed has expired with another inode, and would be looked up for ever.
-        if is_current && !check.names().contains(&name) {
+        if is_current {
             self.withhold(attr, check);
         }
         None
+    }
+}
+
+fn directory(outcome: &Outcome) -> Option<Ino> {
+    match outcome {
+        Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => Some(attr.ino),
+        _ => None,
     }
 }

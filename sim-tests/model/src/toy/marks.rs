@@ -144,8 +144,6 @@ pub const MARKS: &Table = &[
         "P11",
         &[
             "answered by the kernel",
-            "absent name resolved by the kernel",
-            "cached name expired",
             "cached name found stale",
             "cached name verified",
             "name resolved by the kernel",
