@@ -5,7 +5,7 @@
 /busybox mount -t sysfs sysfs /sys
 /busybox mount -t devtmpfs devtmpfs /dev
 /busybox mount -t tmpfs tmpfs /tmp
-/busybox mkdir /dev/shm
+/busybox mkdir -m 1777 /dev/shm
 /busybox ln -s /proc/self/fd /dev/fd
 /busybox ip link set lo up
 # The dependency between virtio and virtio_ring differs by kernel, and not every kernel has every module.
