@@ -76,7 +76,7 @@ impl Context {
                 activity: requests.activity.clone(),
             }),
             locks: Locks::new(client.clone(), calls(), Arc::clone(&pages), numbers),
-            mount_sync: MountSync::new(client.clone(), calls()),
+            mount_sync: MountSync::new(client.clone(), calls(), Arc::clone(&pages)),
             events: Events::new(client.clone(), calls(), numbers),
             numbers,
             requests,

@@ -12,7 +12,7 @@ pub use polyfs_schema::lease::LeaseFrame;
 pub use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Recall, Renewed, Request};
-use polyfs_schema::vfs::{Call, Outcome};
+use polyfs_schema::vfs::{Call, Handle, Outcome};
 
 /// Waits until every earlier change through the mount is durable or lost. Unlike [`Call::SYNC_MOUNT`], it neither returns
 /// nor consumes the report of a loss, which belongs to a program. Every sync that PolyFS starts by itself must use this.
@@ -22,9 +22,21 @@ pub const WRITE_BACK: Call = Call::Sync {
     data_only: true,
 };
 
+/// [`WRITE_BACK`] for a kernel that has already sent its dirty pages. It keeps its cache, which the others drop to get them.
+pub const WRITE_BACK_RECEIVED: Call = Call::Sync {
+    ino: Ino(0),
+    handle: Some(Handle(u64::MAX)),
+    data_only: true,
+};
+
+/// Whether PolyFS makes the call for itself, so that no program receives its error.
+pub(crate) fn is_internal(call: &Call) -> bool {
+    *call == WRITE_BACK || *call == WRITE_BACK_RECEIVED
+}
+
 /// Whether a call covers every file of the mount.
 pub(crate) fn syncs_mount(call: &Call) -> bool {
-    *call == Call::SYNC_MOUNT || *call == WRITE_BACK
+    *call == Call::SYNC_MOUNT || is_internal(call)
 }
 
 /// The driver's ID for a call. Each call gets exactly one outcome.

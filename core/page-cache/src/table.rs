@@ -260,6 +260,12 @@ impl<T> PageCache<T> {
         })
     }
 
+    /// Whether pages may still be in the kernel's queue when it regards their write-back as ended.
+    #[must_use]
+    pub fn may_queue_write_backs(&self) -> bool {
+        !self.config.awaits_write_back && self.active.values().any(|it| it.inode.can_dirty())
+    }
+
     /// Whether COPY_FILE_RANGE may write this range. The kernel then discards the pages at both its ends, even if a mapping
     /// has dirtied their other bytes (`__fuse_copy_file_range`). FUSE does not report mappings, so any read-write handle counts.
     #[must_use]

@@ -57,6 +57,21 @@ struct State {
     armed: Option<Instant>,
 }
 
+/// The write-backs that began between two calls of [`PageCache::after_write_backs`]. Each holds a reference.
+#[derive(Default)]
+struct WriteBacks {
+    /// Runs when they have ended. It holds the next set, which therefore ends later.
+    then: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+impl Drop for WriteBacks {
+    fn drop(&mut self) {
+        if let Some(then) = self.then.get_mut().take() {
+            then();
+        }
+    }
+}
+
 /// What the kernel may hold of a mount's regular files.
 pub(crate) struct PageCache {
     /// Taken before the client's lock.
@@ -69,6 +84,7 @@ pub(crate) struct PageCache {
     /// The threads that are inside [`Self::call_mount`].
     own_threads: Arc<Mutex<Vec<(u32, Purpose)>>>,
     write_back_zeroes: AtomicBool,
+    write_backs: Mutex<Arc<WriteBacks>>,
     pub(crate) barrier: Arc<Barrier>,
 }
 
@@ -78,6 +94,7 @@ pub(crate) struct Running {
     cache: Arc<PageCache>,
     ino: Ino,
     id: RequestId,
+    _write_backs: Option<Arc<WriteBacks>>,
 }
 
 impl Running {
@@ -114,6 +131,7 @@ impl PageCache {
             mount: OnceLock::new(),
             own_threads: Arc::default(),
             write_back_zeroes: AtomicBool::new(false),
+            write_backs: Mutex::default(),
             barrier: Arc::default(),
         })
     }
@@ -234,9 +252,36 @@ impl PageCache {
         access: Access,
         start: impl FnOnce(Running, Permit) + Send + 'static,
     ) {
-        let (cache, id) = (Arc::clone(self), RequestId(caller.request.0));
-        let start = self.continuation(move |permit| start(Running { cache, ino, id }, permit));
+        let id = RequestId(caller.request.0);
+        let is_write_back = matches!(access, Access::WriteBack(_));
+        let running = Running {
+            cache: Arc::clone(self),
+            ino,
+            id,
+            _write_backs: is_write_back.then(|| Arc::clone(&self.write_backs.lock())),
+        };
+        let start = self.continuation(move |permit| start(running, permit));
         self.handle(ino, Event::Begin(id, caller.through(handle), access, start));
+    }
+
+    /// Calls `then` once the client has every page whose write-back the kernel regards as ended, or with `false` if that
+    /// cannot be known. Older kernels end a write-back when they have queued a copy of the page.
+    pub(crate) fn after_write_backs(self: &Arc<Self>, then: impl FnOnce(bool) + Send + 'static) {
+        if !self.state.lock().machine.may_queue_write_backs() {
+            return then(true);
+        }
+        let this = Arc::clone(self);
+        self.invalidator.run(move |kernel| {
+            if this.barrier.pass(kernel, this.mount.wait()).is_err() {
+                return then(false);
+            }
+            let next = Arc::<WriteBacks>::default();
+            let earlier = std::mem::replace(&mut *this.write_backs.lock(), Arc::clone(&next));
+            *earlier.then.lock() = Some(Box::new(move || {
+                then(true);
+                drop(next);
+            }));
+        });
     }
 
     /// Calls `reply` once the kernel's size and pages are current.

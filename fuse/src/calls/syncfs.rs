@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use fuser::{ReplyEmpty, ReplyIoctl, Request};
 use parking_lot::Mutex;
-use polyfs_client::port::WRITE_BACK;
+use polyfs_client::port::{WRITE_BACK, WRITE_BACK_RECEIVED};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, Outcome};
 use thiserror::Error;
 
+use crate::caches::page_cache::PageCache;
 use crate::calls::requests::Requests;
 use crate::mount::table::polyfs_around;
 use crate::process::caller::Caller;
@@ -140,6 +141,7 @@ pub(crate) fn log_give_up() {
 pub(crate) struct MountSync {
     client: ClientHandle,
     requests: Arc<Requests>,
+    pages: Arc<PageCache>,
     /// The client's count of losses when the last ioctl returned.
     pub(crate) reported: Arc<AtomicU64>,
     /// The same for syncfs(2), which leaves a loss for the ioctl to report too.
@@ -152,10 +154,15 @@ pub(crate) struct MountSync {
 }
 
 impl MountSync {
-    pub(crate) fn new(client: ClientHandle, requests: Arc<Requests>) -> Self {
+    pub(crate) fn new(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        pages: Arc<PageCache>,
+    ) -> Self {
         Self {
             client,
             requests,
+            pages,
             reported: Arc::default(),
             reported_to_syncfs: Arc::default(),
             overdue: Arc::default(),
@@ -165,6 +172,7 @@ impl MountSync {
     }
 
     /// SYNCFS. syncfs(2) waits like fsync(2). Any other caller may be sync(2), which ignores errors, and so consumes none.
+    /// The kernel has waited for the replies to its write-backs (`fuse_sync_fs_writes`).
     pub(crate) fn syncfs(&self, request: &Request, reply: ReplyEmpty) {
         if sync_method_is("page") {
             return reply.error(fuser::Errno::ENOSYS);
@@ -184,7 +192,9 @@ impl MountSync {
             }
         };
         match is_syncfs {
-            true => self.requests.call(request.into(), WRITE_BACK, done),
+            true => self
+                .requests
+                .call(request.into(), WRITE_BACK_RECEIVED, done),
             false => self.write_back_for_host(request.into(), done),
         }
     }
@@ -226,23 +236,32 @@ impl MountSync {
         };
         self.client.after(self.host_limit(), Box::new(give_up));
         let overdue = Arc::clone(&self.overdue);
-        self.requests.call(caller, WRITE_BACK, move |outcome| {
-            let done = waiter.lock().take();
-            match done {
-                Some(done) => done(outcome),
-                None => _ = overdue.fetch_sub(1, Ordering::Relaxed),
-            }
-        });
+        self.requests
+            .call(caller, WRITE_BACK_RECEIVED, move |outcome| {
+                let done = waiter.lock().take();
+                match done {
+                    Some(done) => done(outcome),
+                    None => _ = overdue.fetch_sub(1, Ordering::Relaxed),
+                }
+            });
     }
 
-    /// A write of the loop device's page. Responds with one byte: whether all is saved.
+    /// A write of the loop device's page. Responds with one byte: whether all is saved. The kernel's flusher writes the
+    /// page every 5 s, so this must leave the page cache alone.
     pub(crate) fn for_device(&self, mut response: PipeWriter) {
         let (this, before) = (self.clone(), self.reported_losses());
         let done = move |outcome: Outcome| {
             let is_saved = this.report_losses() == before && outcome.is_ok();
             let _ = response.write_all(&[is_saved.into()]);
         };
-        self.client.call(WRITE_BACK, Box::new(done));
+        let client = self.client.clone();
+        self.pages.after_write_backs(move |are_received| {
+            let call = match are_received {
+                true => WRITE_BACK_RECEIVED,
+                false => WRITE_BACK,
+            };
+            client.call(call, Box::new(done));
+        });
     }
 
     pub(crate) fn set_delays_unmount(&self, delays: bool) {

@@ -24,6 +24,7 @@ from typing import Self
 
 from testkit.checks import Poller
 from testkit.commands import start
+from testkit.pages import missing_pages
 from testkit.processes import children, name_of
 
 PART, BINARY, WAYPOINT, SCRATCH, *NODE = sys.argv[1:]
@@ -187,6 +188,19 @@ def syncs_wait(method: str) -> None:
         assert (reader.point / mount.point.name).read_bytes() == DATA
 
 
+def syncs_keep_cached_pages(method: str) -> None:
+    """The kernel's flusher syncs a mount every 5 s. A machine that stalls for a lease term also loses its pages."""
+    with Mount(method) as mount:
+        file, lost = mount.create(), list[int]()
+        os.pwrite(file, bytes(16 * mmap.PAGESIZE), 0)
+        with mmap.mmap(file, 0) as mapping:
+            while 0 not in lost:
+                assert len(lost) < 3, f"pages that need a READ again: {lost}"
+                mapping[:] = os.urandom(len(mapping))
+                assert mount.syncfs() == 0
+                lost.append(missing_pages(mapping))
+
+
 def unmount_waits(method: str) -> None:
     with exclusive(method, "--source", "a:1,b") as mount:
         assert (mount.type, mount.source) == ("fuseblk.polyfs", "a:1,b")
@@ -294,6 +308,7 @@ def calls_give_up(method: str) -> None:
 
 QUICK = (
     syncs_wait,
+    syncs_keep_cached_pages,
     unmount_waits,
     syncfs_reports_a_crash,
     kill_during_a_sync,

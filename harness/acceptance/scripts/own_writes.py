@@ -3,7 +3,6 @@
 Usage: own_writes.py MOUNT_A MOUNT_B WORKER_PID_OF_B
 """
 
-import ctypes
 import mmap
 import os
 import sys
@@ -11,22 +10,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from testkit.checks import Poller
+from testkit.pages import missing_pages
 from testkit.processes import paused
 
 PAGE = mmap.PAGESIZE
 PAGES = 256
-LIBC = ctypes.CDLL(None, use_errno=True)
 # A machine that stalls for a lease term makes the mount drop its pages.
 ATTEMPTS = 3
 until = Poller(30, 0.001)
-
-
-def missing_pages(mapping: mmap.mmap) -> int:
-    """How many pages a read would request from the mount."""
-    vector = ctypes.create_string_buffer(len(mapping) // PAGE)
-    address = ctypes.byref(ctypes.c_char.from_buffer(mapping))
-    assert LIBC.mincore(address, ctypes.c_size_t(len(mapping)), vector) == 0
-    return sum(1 for byte in vector.raw if not byte & 1)
 
 
 def cached(path: Path) -> tuple[int, mmap.mmap]:

@@ -19,7 +19,7 @@ use crate::ops::single::{Link, Lookup, Single, Stats};
 use crate::ops::sync_mount::SyncMount;
 use crate::ops::xattr::{GetAcl, ListXattrs};
 use crate::parts::Parts;
-use crate::port::{CallId, syncs_mount};
+use crate::port::{CallId, WRITE_BACK_RECEIVED, syncs_mount};
 use crate::tasks::{Continuation, Opening};
 
 /// The extended attribute that the kernel asks for at each write (P11).
@@ -316,7 +316,11 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
             }
         }
         Call::Sync { .. } if syncs_mount(&call) => {
-            runner::start_call(parts, id, SyncMount(parts.files.used_files()))
+            let sync = SyncMount {
+                files: parts.files.used_files(),
+                with_pages: call != WRITE_BACK_RECEIVED,
+            };
+            runner::start_call(parts, id, sync)
         }
         Call::Sync {
             ino,

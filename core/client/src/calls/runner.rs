@@ -193,13 +193,8 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
             await_locks(parts, id, ino);
             locking::refuse_delegation(parts, ino, grant);
         }
-        Next::Barrier {
-            files,
-            fail_on_loss,
-            with_times,
-        } => {
-            let cx = &mut parts.content_context();
-            let barrier = barrier::start(cx, files, fail_on_loss, with_times);
+        Next::Barrier(files, purpose) => {
+            let barrier = barrier::start(&mut parts.content_context(), files, purpose);
             step_barrier(parts, id, barrier);
         }
         Next::Stats => {

@@ -18,7 +18,7 @@ use crate::content::state::context::ContentContext;
 use crate::content::state::deferred_files;
 use crate::diagnosis::IoCause;
 use crate::interrupts::Abandoned;
-use crate::port::{CallId, Output, WRITE_BACK, syncs_mount};
+use crate::port::{CallId, Output, is_internal, syncs_mount};
 use crate::timers::Wake;
 
 /// A lease that an ordinary call ends after fewer inode changes cost more log entries than it saved.
@@ -100,11 +100,6 @@ fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
             .is_some_and(|it| it.sync || it.direct);
     }
     matches!(call, Call::Sync { .. })
-}
-
-/// Whether PolyFS makes the call for itself, so that no program receives its error.
-fn is_internal(call: &Call) -> bool {
-    *call == WRITE_BACK
 }
 
 /// The error with which a program's sync reports a discarded queue. Nothing else consumes that report.

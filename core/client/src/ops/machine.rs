@@ -16,6 +16,15 @@ use crate::metadata::hints::Hints;
 use crate::rng::Rng;
 use crate::routing::RegionMap;
 
+/// Why a call waits for write-back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BarrierFor {
+    /// A rename or link, which can fail if one of the files has lost writes.
+    NewName { fail_on_loss: bool },
+    /// A sync of the mount, which includes deferred mtimes. `with_pages` collects the dirty pages of mappings.
+    MountSync { with_pages: bool },
+}
+
 /// An input to an operation.
 #[derive(Clone, Debug)]
 pub(crate) enum OpEvent {
@@ -41,11 +50,7 @@ pub(crate) enum Next {
     /// Learn a directory's salt, then start again.
     Salt(Ino),
     /// Wait until earlier writes to these files are durable or lost. [`OpEvent::Meta`] carries the result.
-    Barrier {
-        files: Vec<Ino>,
-        fail_on_loss: bool,
-        with_times: bool,
-    },
+    Barrier(Vec<Ino>, BarrierFor),
     /// Wait that long.
     Sleep(core::time::Duration),
     /// Wait for the file's pending delegation request or return.

@@ -10,7 +10,7 @@ use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::vfs::{RenameMode, Reply};
 
-use super::machine::{Next, Op, OpContext, OpEvent};
+use super::machine::{BarrierFor, Next, Op, OpContext, OpEvent};
 use crate::diagnosis::IoCause;
 
 /// Retries after concurrent changes to either name.
@@ -127,11 +127,7 @@ impl Rename {
         let fail_on_loss = target.is_some()
             && !self.is_one_file
             && self.mode.for_target() != RenameMode::NoReplace;
-        Some(Next::Barrier {
-            files,
-            fail_on_loss,
-            with_times: false,
-        })
+        Some(Next::Barrier(files, BarrierFor::NewName { fail_on_loss }))
     }
 
     fn forget(&self, cx: &mut OpContext<'_>) {

@@ -9,7 +9,7 @@ use polyfs_schema::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBod
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Reply;
 
-use super::machine::{Next, Op, OpContext, OpEvent};
+use super::machine::{BarrierFor, Next, Op, OpContext, OpEvent};
 use crate::diagnosis::{IoCause, Resource};
 
 /// Builds the request from the directory's salt.
@@ -343,11 +343,8 @@ impl Op for Link {
             // A link publishes a temporary file, whose content must be durable before its name is.
             (_, LinkStage::Start) => {
                 self.stage = LinkStage::WriteBack;
-                Next::Barrier {
-                    files: alloc::vec![self.ino],
-                    fail_on_loss: true,
-                    with_times: false,
-                }
+                let purpose = BarrierFor::NewName { fail_on_loss: true };
+                Next::Barrier(alloc::vec![self.ino], purpose)
             }
             (OpEvent::Meta(Ok(_)), LinkStage::WriteBack) => {
                 self.stage = LinkStage::Kind;

@@ -5,21 +5,24 @@ use alloc::vec::Vec;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Reply;
 
-use super::machine::{Next, Op, OpContext, OpEvent};
+use super::machine::{BarrierFor, Next, Op, OpContext, OpEvent};
 
-/// Holds the files until it starts.
 #[derive(Debug)]
-pub(crate) struct SyncMount(pub(crate) Vec<Ino>);
+pub(crate) struct SyncMount {
+    /// Empty once it has started.
+    pub(crate) files: Vec<Ino>,
+    pub(crate) with_pages: bool,
+}
 
 impl Op for SyncMount {
     fn next(&mut self, _view: &mut OpContext<'_>, event: OpEvent) -> Next {
         if let OpEvent::Meta(result) = event {
             return Next::Done(result.map(|_| Reply::Done));
         }
-        Next::Barrier {
-            files: core::mem::take(&mut self.0),
-            fail_on_loss: false,
-            with_times: true,
-        }
+        let with_pages = self.with_pages;
+        Next::Barrier(
+            core::mem::take(&mut self.files),
+            BarrierFor::MountSync { with_pages },
+        )
     }
 }

@@ -1,5 +1,6 @@
 //! Calls that wait for write-back: rename, close and a sync of the whole mount.
 
+use polyfs_client::port::WRITE_BACK_RECEIVED;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, LockOwner, OpenFlags, RenameMode, Reply};
@@ -80,6 +81,15 @@ fn a_mount_sync_includes_dirty_pages() {
     net.dirty_page = Some(calls::write_mapped((ino, handle), b"mapped"));
     assert_eq!(net.call(Call::SYNC_MOUNT), Ok(Reply::Done));
     assert_eq!(net.inode(ino).size, 6);
+}
+
+#[test]
+fn a_sync_by_the_kernel_saves_writes_and_drops_no_pages() {
+    let (mut net, file) = unsaved_file();
+    net.dirty_page = Some(calls::write_mapped(file, b"mapped"));
+    assert_eq!(net.call(WRITE_BACK_RECEIVED), Ok(Reply::Done));
+    assert_eq!(net.inode(file.0).size, 3);
+    assert!(net.dirty_page.is_some());
 }
 
 #[test]

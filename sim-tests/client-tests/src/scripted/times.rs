@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyfs_client::port::WRITE_BACK;
+use polyfs_client::port::{WRITE_BACK, WRITE_BACK_RECEIVED};
 use polyfs_schema::attr::{SetAttr, SetTime};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::{TIMES_BEHIND, TIMES_BEHIND_UNSEEN, WRITE_BACK_AGE};
@@ -215,7 +215,7 @@ fn after_fdatasync_the_mtime_follows_within_a_second() {
 /// A snapshot would otherwise keep the new bytes with the old mtime for good.
 #[test]
 fn a_sync_of_the_mount_commits_a_deferred_mtime() {
-    for call in [Call::SYNC_MOUNT, WRITE_BACK] {
+    for call in [Call::SYNC_MOUNT, WRITE_BACK, WRITE_BACK_RECEIVED] {
         let (mut net, ino, reported) = closed_after_fdatasync();
         net.call(call).unwrap();
         assert_eq!(net.inode(ino).mtime, reported);

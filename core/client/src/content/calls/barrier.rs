@@ -16,26 +16,22 @@ use crate::content::state::context::ContentContext;
 use crate::content::state::file::FileState;
 use crate::diagnosis::IoCause;
 use crate::ids::TaskId;
+use crate::ops::machine::BarrierFor;
 use crate::timers::Wake;
 
-/// Starts write-back of these files, and returns the barrier to poll. `with_times` includes their deferred mtimes.
-pub(crate) fn start(
-    cx: &mut ContentContext<'_>,
-    inos: Vec<Ino>,
-    fail_on_loss: bool,
-    with_times: bool,
-) -> Barrier {
+/// Starts write-back of these files, and returns the barrier to poll.
+pub(crate) fn start(cx: &mut ContentContext<'_>, inos: Vec<Ino>, purpose: BarrierFor) -> Barrier {
+    let (fail_on_loss, with_times, with_pages) = match purpose {
+        BarrierFor::NewName { fail_on_loss } => (fail_on_loss, false, true),
+        BarrierFor::MountSync { with_pages } => (false, true, with_pages),
+    };
     let mut barrier = Barrier {
         with_times,
         ..Barrier::default()
     };
     for &ino in &inos {
-        if cx
-            .files
-            .by_ino
-            .get(&ino)
-            .is_some_and(|file| file.pages.mapped)
-        {
+        let file = cx.files.by_ino.get(&ino);
+        if with_pages && file.is_some_and(|file| file.pages.mapped) {
             // The kernel writes dirty pages out before it drops them.
             pages::invalidate(cx.files, cx.env, ino);
             barrier.mapped.push(ino);
