@@ -50,10 +50,9 @@ impl Allocation {
             };
             let volume = self.cx.client.volume_stats();
             let (stats, error) = space::for_allocation(self.len, stats, volume);
-            let may_fit = error == FsError::NoSpace && self.len <= stats.bytes_total;
             if !lacks(self.len, allocated, stats) {
                 self.apply();
-            } else if may_fit && rechecks > 0 {
+            } else if error == FsError::NoSpace && rechecks > 0 {
                 let client = self.cx.client.clone();
                 let recheck = move || self.check_space(allocated, rechecks - 1);
                 client.after(RECHECK_PAUSE, Box::new(recheck));
