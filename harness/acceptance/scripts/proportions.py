@@ -89,7 +89,8 @@ def check_margin() -> None:
     assert Path("c1/n0/ballast").stat().st_size <= 256 * MIB
     passed("the reserve follows the capacity, and not the disk")
     root = cluster.create("v").root
-    sh(f"head -c 130M /dev/urandom >{root}/table; sync {root}/table")
+    # Messages round down, and a command deducts the page of its new volume's root once that has been reported.
+    sh(f"head -c {130 * MIB + MIB // 2} /dev/urandom >{root}/table; sync {root}/table")
     until("its usage", lambda: volumes()["v"]["used_bytes"] >= 130 * MIB)
     backup("create v repository")
     run("volume export v v.tar")
