@@ -39,8 +39,8 @@ pub(crate) struct Job {
     pub(crate) awaits_readers: bool,
     /// See [`Action::DropPages`].
     pub(crate) drains: bool,
-    /// It has started with pages to drop, or a queue to drain, so it may wait for a request.
-    pub(crate) may_block: bool,
+    /// The pages with which it has started. It waits for any of them that a request has locked.
+    pub(crate) visits: Ranges,
 }
 
 impl Job {
@@ -229,7 +229,8 @@ impl Pages {
 
     /// Starts an invalidation in a file of `size` bytes.
     pub(crate) fn start<T>(&mut self, mut job: Job, size: u64, out: &mut Vec<Action<T>>) -> JobId {
-        job.may_block = !job.ranges.is_empty() || job.tail.is_some() || job.drains;
+        job.visits = job.ranges.clone();
+        job.visits.insert(job.tail.clone().unwrap_or_default());
         let mut has_padding = job.awaits_readers;
         for range in job.ranges.iter().chain(&job.tail) {
             has_padding |= range.contains(&size);
@@ -341,7 +342,13 @@ impl Pages {
     pub(crate) fn is_dropping_stale(&self) -> bool {
         self.jobs
             .iter()
-            .any(|(_, job)| !job.is_purge && job.may_block)
+            .any(|(_, job)| !job.is_purge && (job.drains || !job.visits.is_empty()))
+    }
+
+    /// Whether one of those may wait for the lock of one of these pages.
+    pub(crate) fn may_wait_for(&self, pages: &Range<u64>) -> bool {
+        let mut jobs = self.jobs.iter();
+        jobs.any(|(_, job)| !job.is_purge && job.visits.overlaps(pages))
     }
 
     /// Whether one of those has yet to drop a page with these bytes.

@@ -41,8 +41,8 @@ pub(crate) struct Needs {
     pub(crate) follows_growth: bool,
     /// It is a SETATTR that may leave the kernel's size as it is.
     pub(crate) keeps_size: bool,
-    /// It is a write.
-    pub(crate) is_write: bool,
+    /// It is a buffered write that may keep this page locked.
+    pub(crate) tail: Range<u64>,
     /// It is a truncation that has changed the file.
     pub(crate) truncates: bool,
     /// It is a fill that the end of the file has cut short.

@@ -200,7 +200,6 @@ impl<T> Inode<T> {
         let reaches_end = low < range.end || (low == range.end && !*is_direct);
         let is_outdated = low < self.foreign_size && (entry.is_at_end || reaches_end);
         needs.size = self.lagging().filter(|_| is_outdated);
-        needs.is_write = true;
         // The kernel's size lags for as long as its appends land elsewhere.
         self.is_unannounced |= *is_append && range.end != self.file_size();
         let is_done = matches!(outcome, Outcome::Done(_));
@@ -260,6 +259,7 @@ impl<T> Inode<T> {
                 if bytes.is_none() && !entry.is_at_end {
                     self.pages.on_unapplied(range);
                 }
+                needs.tail = self.pages.tail(range);
                 let end = bytes.map_or(0, |bytes| range.start + bytes);
                 Then::Extend(Hold::Guarded, end)
             }

@@ -159,7 +159,9 @@ impl<T> Inode<T> {
         let must_go = match waiter.then {
             Then::Fill(..) => (is_blocked || is_locked_out) && self.own_growth(waiter).is_none(),
             Then::Extend(Hold::Guarded, _) => {
-                is_blocked && waiter.needs.is_write && waiter.needs.jobs.is_empty()
+                is_blocked
+                    && waiter.needs.jobs.is_empty()
+                    && self.pages.may_wait_for(&waiter.needs.tail)
             }
             _ => is_blocked && waiter.sets() && !waiter.needs.follows_growth,
         };

@@ -415,6 +415,31 @@ fn a_write_that_meets_an_outdated_end_raises_it() {
     }
 }
 
+/// Without the raise, its repetition would be refused as well.
+#[test]
+fn a_refused_write_omits_the_raise_only_for_an_invalidation_that_needs_its_page() {
+    for (range, is_awaited) in [
+        (4096..12_288, false),
+        (4096..8200, false),
+        (4096..4100, true),
+    ] {
+        let mut file = Script::open(4096, MODE);
+        file.begin(1, Access::Fill(0..8192));
+        file.finish(1, Outcome::Done(4096), "fill");
+        file.begin(2, write(range.clone(), false));
+        (file.size, file.generation) = (16_384, 2);
+        let all = job(&file.send(Event::Tick));
+        let own = job(&file.finish(2, Outcome::Failed, "write"));
+        let reply = permit(file.send(Event::Dropped(own)), "write");
+        assert_eq!(reply.is_some(), is_awaited, "{range:?}");
+        if !is_awaited {
+            file.send(Event::Dropped(all));
+            assert!(permit(file.send(Event::Raised), "write").is_some());
+            assert!(!file.cache.may_append_at(INO, range.start));
+        }
+    }
+}
+
 #[test]
 fn a_postponed_write_may_still_be_an_append() {
     let mut file = Script::open(100, MODE);
