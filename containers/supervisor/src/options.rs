@@ -7,7 +7,8 @@ use anyhow::{Result, bail, ensure};
 /// The option's name, and a key of `polyfs volume list --json`.
 pub const EXCLUSIVE: &str = "exclusive";
 const SNAPSHOT_DIR: &str = "snapshot-dir";
-const LOCAL: &str = "local";
+/// The option that keeps a replica on the writer's host.
+pub const LOCAL: &str = "local";
 const NOTIFY: &str = "notify";
 /// The option that stands for several others.
 pub const PRESET: &str = "for";

@@ -110,13 +110,25 @@ impl HostWarning<'_> {
                 ),
                 agent_log(&host.installation),
             ),
-            Self::StaleSecret(_) => (
-                "Deploy the stack again with the Docker secret that the last rotation created. Keep any further -c files, such as docker/encrypted.yml."
-                    .into(),
-                "POLYFS_IMAGE=IMAGE POLYFS_SECRET_NAME=NAME docker stack deploy -c docker/polyfs.yml polyfs".into(),
-            ),
+            Self::StaleSecret(hosts) => stale_secret_fix(hosts),
         }
     }
+}
+
+/// The hosts have the cluster's secret, whether a rotation or a rebuilt swarm has caused the difference.
+fn stale_secret_fix(hosts: &[&HostReport]) -> Fix {
+    let dir = match hosts.first().map(|it| &it.installation) {
+        Some(Installation::Swarm { dir, .. } | Installation::Docker { dir }) => dir,
+        _ => "/var/lib/polyfs-docker",
+    };
+    (
+        "On a manager, make a Docker secret of the cluster's, under a new name, and deploy the stack with it. Keep any further -c files, such as docker/encrypted.yml."
+            .into(),
+        format!(
+            "sudo docker secret create NAME {}/secret && POLYFS_IMAGE=IMAGE POLYFS_SECRET_NAME=NAME docker stack deploy -c docker/polyfs.yml polyfs",
+            quoted(dir)
+        ),
+    )
 }
 
 fn missing_agent_fix(manager: &HostReport, missing: &MissingAgent) -> Fix {

@@ -2,6 +2,7 @@
 
 use polyfs_schema::escape::quoted;
 use polyfs_schema::host::{HostReport, UnappliedCause, UnappliedOption};
+use polyfs_schema::volume::VolumeError;
 
 use crate::advice::{Fix, polyfs_command};
 
@@ -35,7 +36,11 @@ pub(crate) fn fix(host: &HostReport, it: &UnappliedOption) -> Fix {
         true => format!("{polyfs} volume set {volume} --{option}"),
         false => format!("{polyfs} volume set {volume} --{option}={value}"),
     };
-    let (advice, command) = match it.cause {
+    let (advice, command) = match &it.cause {
+        UnappliedCause::Refused(why) if needs_copy(it, why) => (
+            "Delete the option, or stop the volume's containers and copy it:",
+            set.replacen(" volume set ", " volume copy ", 1),
+        ),
         UnappliedCause::UnknownOption | UnappliedCause::InvalidValue => (
             "Correct it, and deploy again. The options are flags of this command:",
             format!("{polyfs} volume create --help"),
@@ -62,4 +67,30 @@ pub(crate) fn fix(host: &HostReport, it: &UnappliedOption) -> Fix {
         ),
     };
     (advice.into(), command)
+}
+
+/// Agents of every release report a refusal only as its text, which may be clipped.
+fn needs_copy(it: &UnappliedOption, why: &str) -> bool {
+    let refusal = VolumeError::NoPolicy(it.volume.clone());
+    refusal.to_string().starts_with(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_first_policy_needs_a_copy() {
+        let option = UnappliedOption {
+            volume: "db".into(),
+            option: "replicas".into(),
+            wanted: "5".into(),
+            cause: UnappliedCause::Refused(VolumeError::NoPolicy("db".into()).to_string()),
+        };
+        let (_, command) = fix(&HostReport::default(), &option);
+        assert!(
+            command.ends_with("volume copy db --replicas=5"),
+            "{command}"
+        );
+    }
 }

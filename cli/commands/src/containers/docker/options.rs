@@ -138,6 +138,7 @@ async fn contexts(
         let (space, root) = (space.volumes.get(id), &record.root);
         let created = record.created.and_then(|it| u64::try_from(it.seconds).ok());
         let context = Context {
+            lacks_policy: !policies.contains_key(id),
             state: VolumeState {
                 quota: record.quota,
                 settings: settings.remove(id).unwrap_or_default(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use polyfs_docker::declared::{Declared, Source};
 use polyfs_schema::host::UnappliedCause;
 use polyfs_schema::volume::declaration::{Declaration, SNAPSHOT_DIR};
-use polyfs_supervisor::options::{DATABASE, FROM, PRESET, is_database};
+use polyfs_supervisor::options::{DATABASE, FROM, LOCAL, PRESET, is_database};
 
 use super::state::{VolumeState, default_value};
 
@@ -22,6 +22,8 @@ pub(super) struct Context {
     pub(super) since_ms: u64,
     pub(super) now_ms: u64,
     pub(super) has_service: bool,
+    /// Only a copy gives such a volume a policy.
+    pub(super) lacks_policy: bool,
 }
 
 #[derive(Default)]
@@ -117,7 +119,7 @@ impl Context {
     }
 
     pub(super) fn plan(&self, new: &Declared) -> Plan {
-        let new = &expand_preset(new);
+        let new = &expand_preset(new, self.lacks_policy);
         let (rank, mut plan) = (self.rank(new), Plan::default());
         let mut record = self
             .last
@@ -174,14 +176,18 @@ impl Context {
     }
 }
 
-/// Replaces a valid preset by its options, so that each is compared, overridden and deleted alone.
-fn expand_preset(declared: &Declared) -> Declared {
+/// Replaces a valid preset by its options, so that each is compared, overridden and deleted alone. As in
+/// `polyfs volume set`, it is useful without `local`.
+fn expand_preset(declared: &Declared, lacks_policy: bool) -> Declared {
     let mut expanded = declared.clone();
     if let Some(names) = declared.options.get(PRESET)
         && names.iter().all(|it| is_database(it))
     {
         expanded.options.remove(PRESET);
         for (key, value) in DATABASE {
+            if key == LOCAL && lacks_policy {
+                continue;
+            }
             // A variable leaves the values unknown.
             let values = BTreeSet::from_iter(names.first().map(|_| value.into()));
             expanded.options.entry(key.into()).or_insert(values);
@@ -325,6 +331,11 @@ mod tests {
         let mut it = volume("");
         assert_eq!(deploy(&mut it, stack(), 1, "for=database"), []);
         assert_eq!(it.state, volume("local=true timeout=never").state);
+
+        let mut it = volume("");
+        it.lacks_policy = true;
+        assert_eq!(deploy(&mut it, stack(), 1, "for=database"), []);
+        assert_eq!(it.state, volume("timeout=never").state);
     }
 
     #[test]
