@@ -23,6 +23,7 @@ pub mod status;
 pub mod tasks;
 pub mod tolerance;
 pub mod volume;
+pub mod webhook;
 
 pub use access::Access;
 pub use local_node::LocalNode;

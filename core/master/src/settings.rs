@@ -37,6 +37,13 @@ pub const SCRUB_RATE_AUTO: &str = "auto";
 /// That limit in bytes per second: 2.7 TB a day.
 pub const SCRUB_RATE_SCHEDULED: u64 = 32_000_000;
 
+/// The name of the setting for the URL that problems are posted to. It is a secret, and so has a record of its own.
+pub const WEBHOOK: &str = "webhook";
+/// Its default.
+pub const OFF: &str = "off";
+/// What is shown in place of its URL.
+pub const ON: &str = "on";
+
 /// The numeric settings, with defaults for those that were not set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -278,7 +285,7 @@ pub fn span(time: Duration) -> String {
 /// # Errors
 /// A message that lists the settings.
 pub fn check_name(name: &str) -> Result<(), String> {
-    if name == DEFAULT_METADATA {
+    if [DEFAULT_METADATA, WEBHOOK].contains(&name) {
         return Ok(());
     }
     find(name).map(drop)
@@ -294,7 +301,7 @@ fn find(name: &str) -> Result<Setting, String> {
             return format!("{name} is {DURABLE} or {DEFERRED}");
         }
         let names = ALL.map(|setting| setting.name).join(", ");
-        format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}, {SCRUB_RATE}")
+        format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}, {SCRUB_RATE}, {WEBHOOK}")
     })
 }
 

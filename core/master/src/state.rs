@@ -23,6 +23,7 @@ pub(crate) mod tests;
 pub mod tokens;
 mod versions;
 mod volumes;
+mod webhook;
 pub mod write_losses;
 pub mod writers;
 mod writes;
@@ -110,6 +111,8 @@ pub struct MasterState {
     pub(crate) hosts: hosts::HostTable,
     /// The mounts that have recently lost writes.
     write_losses: write_losses::LossTable,
+    /// Where problems are posted.
+    pub webhook: polyfs_schema::webhook::Webhook,
     /// The nodes that have tags.
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
     /// The nodes that were last started with `--copy-only`.
@@ -220,6 +223,7 @@ impl MasterState {
             events: BTreeMap::new(),
             hosts: SortedMap::new(),
             write_losses: SortedMap::new(),
+            webhook: Default::default(),
             tags: BTreeMap::new(),
             copy_only: BTreeSet::new(),
             patient: BTreeSet::new(),
@@ -392,6 +396,7 @@ impl MasterState {
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
             Entry::WritesLost(id, loss) => write_losses::apply(&mut self.write_losses, id, loss),
+            Entry::Webhook(change) => webhook::apply(self, change),
             Entry::Task(entry) => task_claims::apply(self, entry),
             Entry::Tell { topic, what, why } => {
                 self.record_event_text(topic, what, why);
@@ -634,6 +639,7 @@ impl MasterState {
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
             .chain(self.tasks.pieces())
+            .chain((self.webhook.generation > 0).then(|| Piece::Webhook(self.webhook.clone())))
             .chain(events)
             .chain([Piece::Level(self.level)])
     }
@@ -653,6 +659,7 @@ impl MasterState {
                 Piece::Header(_) => {}
                 Piece::Snapshots(id, value) => state.snapshots.insert(id, value),
                 Piece::Level(level) => state.level = level,
+                Piece::Webhook(record) => state.webhook = record,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
                 Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),

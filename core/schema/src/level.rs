@@ -24,6 +24,8 @@ impl Level {
     pub const FAILING_CHECKS: Self = Self(11);
     /// The end of a session stays in a file's courtesy log when its content changes.
     pub const LASTING_SESSION_ENDS: Self = Self(11);
+    /// The cluster posts its problems to a webhook.
+    pub const WEBHOOK: Self = Self(11);
     /// The master reports the space that background work may take.
     pub const SPARE_SPACE: Self = Self(11);
     /// A data region reports which pages a chunk has at a snapshot.

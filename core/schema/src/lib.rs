@@ -92,6 +92,7 @@ mod master {
     pub mod mirror;
     pub mod session_ends;
     pub mod task;
+    pub mod webhook;
 }
 
 /// Volumes, and their policies, snapshots and clones.

@@ -85,6 +85,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::CopyOnly(id) => (0x5f, id.0.to_be_bytes().to_vec()),
         Piece::MountClaims(id, _) => (0x70, id.0.to_be_bytes().to_vec()),
         Piece::Services(id, _) => (0x71, id.as_bytes().to_vec()),
+        Piece::Webhook(_) => (0x7e, Vec::new()),
         Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
         Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
         Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),

@@ -1,5 +1,6 @@
 //! Admin requests to the master and their responses.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -38,6 +39,8 @@ pub enum Request {
     PolicyWarnings(crate::pool::Policy),
     /// Lists the copy-only nodes. Level 10.
     CopyOnlyNodes,
+    /// A request about the webhook. Level 11.
+    Webhook(crate::webhook::WebhookRequest),
 }
 
 /// An idempotent admin command.
@@ -106,6 +109,8 @@ pub enum Answer {
     TypedOutcome(Result<Vec<CodedReason>, Vec<CodedReason>>),
     /// The response to [`Request::CopyOnlyNodes`].
     CopyOnlyNodes(Vec<NodeId>),
+    /// The response to [`Request::Webhook`], with the node that gives it.
+    Webhook(NodeId, Box<crate::webhook::Webhook>),
 }
 
 /// The category of an event.

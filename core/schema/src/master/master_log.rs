@@ -302,6 +302,8 @@ pub enum Entry {
     Task(crate::task::TaskEntry),
     /// Records a session's mount as an occupant of its volume, on this host. `None` removes the record. Level 11.
     SetOccupant(SessionId, Option<String>),
+    /// A change of the webhook's record. Level 11.
+    Webhook(crate::webhook::WebhookChange),
 }
 
 impl Entry {

@@ -202,6 +202,8 @@ pub enum Piece {
     Services(String, Vec<crate::task::Service>),
     /// A mount without a timeout, by its latest session. Level 11.
     Occupant(SessionId, Occupant),
+    /// The webhook, once one has been set. Level 11.
+    Webhook(crate::webhook::Webhook),
 }
 
 impl Group {

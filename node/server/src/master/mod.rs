@@ -26,6 +26,7 @@ mod term_state;
 mod tokens;
 mod volume_view;
 mod volumes;
+mod webhook;
 
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
 use polyfs_schema::typed_reasons::CommandOutcome;
 use polyfs_schema::volume::{VolumeReply, VolumeRequest};
+use polyfs_schema::webhook::WebhookRequest;
 use polyfs_schema::writer::WriterRefusal;
 
 use crate::context::Context;
@@ -308,7 +310,7 @@ impl<R: Runtime> Master<R> {
         request: Request,
     ) -> Option<Answer> {
         // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
-        // Hosts are listed without a quorum too.
+        // The hosts and the webhook are needed without a quorum too.
         if !matches!(
             request,
             Request::Volume(
@@ -319,6 +321,7 @@ impl<R: Runtime> Master<R> {
                     | VolumeRequest::Stats { .. }
             ) | Request::Snapshot(SnapshotRequest::Ack { .. })
                 | Request::Host(HostRequest::List)
+                | Request::Webhook(WebhookRequest::Peek)
         ) {
             self.leader.read_index().await?;
         }
@@ -346,6 +349,7 @@ impl<R: Runtime> Master<R> {
             Request::Host(request) => hosts::respond(&self.leader, &state, request)
                 .await
                 .map(Answer::Host),
+            Request::Webhook(request) => webhook::respond(&self.leader, request).await,
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
             Request::SetTags(report) => {
