@@ -157,3 +157,12 @@ groups:
         annotations:
           summary: "Buffered writes to {{ $labels.volume }} on {{ $labels.host }} were lost."
           description: "The log of the mount names the files."
+      - alert: PolyFSProblem
+        # The problems of `polyfs status` that no rule above covers.
+        expr: >-
+          max by (job, code) (polyfs_cluster_problems{code!~"node_unreachable|master_unreachable|no_quorum|recovery_hint|under_replicated|blocks_lost|blocks_degraded|node_nearly_full|disk_stalled|(disk|network|processor)_slow|quota_nearly_full|mirror_failing|backup_behind|calls_wait_for_.*|writes_lost"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has the problem {{ $labels.code }}."
+          description: "Run `polyfs status` for the details and the fix."

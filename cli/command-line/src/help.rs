@@ -43,6 +43,7 @@ polyfs node remove n3
 polyfs waypoint --listen 0.0.0.0
 polyfs settings get
 polyfs settings set dead_after 1h
+polyfs settings test webhook
 polyfs mount /mnt/polyfs --waypoint 10.0.0.11 --daemon
 polyfs mount /mnt/db --volume db
 polyfs mount /mnt/old --volume db@before-upgrade
@@ -85,6 +86,7 @@ polyfs watch uploads --json
 polyfs watch uploads --cursor uploads.cursor --exec ./make-thumbnail
 polyfs status --waypoint 10.0.0.11
 polyfs status --watch
+polyfs status --check
 polyfs trace /mnt/polyfs --slower-than 10ms
 polyfs doctor --data /var/lib/polyfs
 polyfs secret new > /etc/polyfs/secret

@@ -281,12 +281,20 @@ pub enum SettingsCommand {
     Set {
         /// The setting's name; `polyfs settings get` lists them.
         name: String,
-        /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s.
+        /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s. For webhook: a URL, off, or - to read the URL from standard input.
         #[arg(allow_hyphen_values = true)]
         value: String,
         /// Do not ask before a risky change, such as fewer replicas.
         #[arg(long, short)]
         yes: bool,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
+    /// Make the master post a test message to the webhook, and wait for the result.
+    Test {
+        /// The setting's name.
+        #[arg(value_parser = ["webhook"])]
+        name: String,
         #[command(flatten)]
         common: CommonOptions,
     },
@@ -425,6 +433,9 @@ pub struct Status {
     /// Refresh every second until interrupted; with --json, print one line each time.
     #[arg(long)]
     pub watch: bool,
+    /// For monitoring: print only the problems, and exit with 0 for none, 1 for warnings or 2 for an error.
+    #[arg(long, conflicts_with = "watch")]
+    pub check: bool,
 }
 
 /// The flags that all commands which query a cluster share.

@@ -32,7 +32,8 @@ pub(crate) enum Remedy {
     StartNodes,
     /// Starts one node. The text is appended to the advice.
     StartNode(String),
-    StartWaypoint,
+    /// Starts the waypoint at this address.
+    StartWaypoint(String),
     StopRestoredNode,
     ReadLogs(&'static str),
     SetZone(&'static str),
@@ -46,10 +47,63 @@ pub(crate) enum Remedy {
     /// Copies what is left of this volume, whose only replica is lost.
     RescueFiles(String),
     Recover,
-    /// Restarts the mirror on this host.
-    RestartMirror(String),
-    /// Checks the backup schedule on this host, and tries a backup.
-    RetryBackup(String),
+    RestartMirror(Job),
+    /// Checks the backup schedule, and tries a backup.
+    RetryBackup(Job),
+    FirstBackup(Job),
+}
+
+/// A mirror or a series of backups. The volume and the target are words of a command.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Job {
+    host: String,
+    volume: String,
+    /// As the master lists it.
+    label: String,
+    /// As it is named on the host.
+    target: String,
+}
+
+impl Job {
+    pub(crate) fn new(host: &str, volume: &str, label: &str) -> Self {
+        let path = label.strip_prefix(host).and_then(|it| it.strip_prefix(':'));
+        Self {
+            host: host.into(),
+            volume: shell_word(volume, "VOLUME").into(),
+            label: quoted(label),
+            target: quoted(path.filter(|it| it.starts_with('/')).unwrap_or(label)),
+        }
+    }
+
+    fn restart_mirror(&self) -> String {
+        let Self {
+            host,
+            volume,
+            label,
+            ..
+        } = self;
+        format!(
+            "Check the target, and restart the mirror on {host}. `polyfs mirror {volume} {label} --forget` drops it if it is no longer needed."
+        )
+    }
+
+    /// `log` says where the schedule's log is.
+    fn retry_backup(&self, log: &str) -> String {
+        let Self {
+            host,
+            volume,
+            label,
+            ..
+        } = self;
+        format!(
+            "Check the target, and any schedule's log on {host}{log}. `polyfs backup forget {volume} {label}` drops backups that are no longer made. To try one there now:"
+        )
+    }
+
+    /// It asks for the passphrase.
+    fn create_backup(&self) -> String {
+        format!("polyfs backup create {} {}", self.volume, self.target)
+    }
 }
 
 impl From<(&str, &str)> for Remedy {
@@ -63,21 +117,43 @@ pub(crate) type Fix = (String, String);
 
 pub(crate) const THREE_NODES: &str =
     "Start nodes on further machines; three survive the loss of one.";
-const FORGET_MIRROR: &str =
-    "`polyfs mirror VOLUME TARGET --forget` drops one that is no longer needed.";
-const FORGET_BACKUP: &str =
-    "`polyfs backup forget VOLUME TARGET` drops backups that are no longer made.";
+pub(crate) const FIX_RELAYED_LINK: (&str, &str) = (
+    "Unless that is intended, correct the firewall, routes, host names or MTU between them. To list all such links:",
+    "polyfs status --json",
+);
+/// The beginnings of the commands that connect to a cluster.
+const CLUSTER_COMMANDS: &str =
+    "backup ,events,fsck,mount ,node drain ,node remove ,scrub,secure,settings ,status,volume ";
+
+/// `text` if it is safe to paste into a shell, else the placeholder.
+pub(crate) fn shell_word<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
+    match quoted(text) == text && !text.starts_with('-') {
+        true => text,
+        false => placeholder,
+    }
+}
+
+/// Whether a command has no placeholder: `...`, or a word or value in capitals.
+pub(crate) fn is_runnable(command: &str) -> bool {
+    let is_placeholder = |word: &str| {
+        let value = word.rsplit(['=', '@', '/']).next().unwrap_or(word);
+        value == "..." || !value.is_empty() && value.bytes().all(|it| it.is_ascii_uppercase())
+    };
+    !command.split([' ', ';']).any(is_placeholder)
+}
 
 impl Remedy {
     /// The remedy for a cluster that cannot be found.
-    pub(crate) const fn of_search(error: &FindError) -> Option<Self> {
+    pub(crate) fn of_search(error: &FindError) -> Option<Self> {
         Some(match error {
             FindError::NobodyToAsk => return None,
             FindError::NoCluster(_) | FindError::NotYet(_) => Self::StartCluster,
             FindError::Denied { .. } => Self::UseClusterSecret,
             FindError::Level(_) => Self::UpgradeThisHost,
             FindError::Conflict(_) => Self::SeparateClusters,
-            FindError::NoWaypoint(_) => Self::StartWaypoint,
+            FindError::NoWaypoint(all) => {
+                Self::StartWaypoint(all.first().map(|it| it.0.clone()).unwrap_or_default())
+            }
             FindError::Lost(_) | FindError::NoMember { .. } | FindError::NoNode(_) => {
                 Self::StartNodes
             }
@@ -101,6 +177,7 @@ impl Remedy {
                 | Self::UseClusterSecret
                 | Self::MoveData(_)
                 | Self::RetryBackup(_)
+                | Self::FirstBackup(_)
         )
     }
 
@@ -136,9 +213,9 @@ impl Remedy {
                 &format!("Start it on its machine, and open its port in the firewall.{more}"),
                 START_NODE,
             ),
-            Self::StartWaypoint => (
-                "Correct --waypoint, or start the waypoint and open its port in the firewall.",
-                "polyfs waypoint --listen ADDR",
+            Self::StartWaypoint(address) => (
+                "Correct --waypoint, or start the waypoint, or the node that serves it, and open its port in the firewall.",
+                &format!("polyfs waypoint --listen {}", shell_word(address, "ADDR")),
             ),
             Self::StopRestoredNode => (
                 "Stop the restored node on its machine.",
@@ -176,15 +253,14 @@ impl Remedy {
                 "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
                 "polyfs recover --dry-run --data DIR",
             ),
-            Self::RestartMirror(host) => (
-                &format!("Check the target, and restart the mirror on {host}. {FORGET_MIRROR}"),
+            Self::RestartMirror(job) => (
+                &job.restart_mirror(),
                 "systemctl restart polyfs-mirror@NAME",
             ),
-            Self::RetryBackup(host) => (
-                &format!(
-                    "Check the target, and the schedule's log on {host}. {FORGET_BACKUP} To try one now:"
-                ),
-                "polyfs backup create VOLUME TARGET --passphrase-file FILE",
+            Self::RetryBackup(job) => (&job.retry_backup(""), &job.create_backup()),
+            Self::FirstBackup(job) => (
+                &format!("Add them to a schedule, or back each up on {}:", job.host),
+                &job.create_backup(),
             ),
         };
         (advice.into(), command.into())
@@ -199,7 +275,7 @@ impl Remedy {
         );
         let agent_log = docker_agent_log(service);
         let (advice, command): (&str, &str) = match self {
-            Self::Fixed(..) | Self::RetryBackup(_) => return self.native(),
+            Self::Fixed(..) | Self::RetryBackup(_) | Self::FirstBackup(_) => return self.native(),
             Self::AddNode(lead) => return add_host(lead, service),
             Self::AddMachine => return add_host("Use at least three machines.", service),
             Self::AddSpace(lead) => {
@@ -229,7 +305,7 @@ impl Remedy {
                 ),
                 &start,
             ),
-            Self::StartWaypoint => (
+            Self::StartWaypoint(_) => (
                 "The plugin runs the waypoint. Start that host and Docker, and open TCP port 7790. The plugin's log there shows any error:",
                 &log,
             ),
@@ -267,10 +343,8 @@ impl Remedy {
                 "Only if their disks are lost for good, run this on every surviving host. It shows what would be lost, and asks.",
                 &format!("{polyfs} docker recover"),
             ),
-            Self::RestartMirror(host) => (
-                &format!(
-                    "Check the target, and restart the mirror, whose host name is {host}. {FORGET_MIRROR}"
-                ),
+            Self::RestartMirror(job) => (
+                &job.restart_mirror(),
                 service.map_or(
                     "docker restart CONTAINER",
                     |_| "docker service update --force SERVICE",
@@ -377,6 +451,8 @@ pub(crate) struct Advisor {
     pub(crate) nodes: Installation,
     /// What starts the processes where they are native.
     pub(crate) launcher: Launcher,
+    /// The value of `--waypoint`, if it is known.
+    pub(crate) waypoints: String,
 }
 
 impl Advisor {
@@ -394,7 +470,7 @@ impl Advisor {
                 .node_address()
                 .map_or(Installation::Native, |_| local.clone()),
             local,
-            launcher: Launcher::Unknown,
+            ..Self::default()
         }
     }
 
@@ -406,9 +482,22 @@ impl Advisor {
         };
         let installation = site.unwrap_or(usual);
         let (advice, command) = remedy.fix(installation, self.launcher);
+        let waypoints = quoted(
+            Some(&*self.waypoints)
+                .filter(|it| !it.is_empty())
+                .unwrap_or("WAYPOINT"),
+        );
+        // The other installations know their waypoints.
+        let needs_flag = |words: &str| {
+            (installation, self.launcher) == (&Installation::Native, Launcher::Operator)
+                && !self.waypoints.is_empty()
+                && CLUSTER_COMMANDS.split(',').any(|it| words.starts_with(it))
+        };
+        let command = command.replace("--waypoint WAYPOINT", &format!("--waypoint {waypoints}"));
         let steps = command
             .split(" && ")
             .map(|step| match step.strip_prefix("polyfs ") {
+                Some(rest) if needs_flag(rest) => format!("{step} --waypoint {waypoints}"),
                 Some(rest) => format!("{} {rest}", polyfs_command(installation)),
                 None => step.to_owned(),
             });
@@ -421,17 +510,6 @@ impl Advisor {
         let is_new = command != self.launcher.fix(remedy).1
             || (self.launcher == Launcher::Units && command.starts_with("systemctl"));
         is_new.then(|| format!("{advice} `{command}`"))
-    }
-
-    /// The settings that limit a node's space. `site` is its installation, if that is known.
-    pub(crate) fn space_settings(&self, site: Option<&Installation>) -> &'static str {
-        match (site.unwrap_or(&self.nodes), self.launcher) {
-            (Installation::Native, Launcher::Units) => {
-                "--headroom or --capacity in /etc/polyfs/node.env"
-            }
-            (Installation::Native, _) => "--headroom or --capacity",
-            _ => "POLYFS_HEADROOM or POLYFS_CAPACITY",
-        }
     }
 
     /// Why the cluster was not found, without a command that does not suit its nodes.
@@ -538,7 +616,7 @@ mod tests {
             Remedy::StartCluster,
             Remedy::StartNodes,
             Remedy::StartNode(String::new()),
-            Remedy::StartWaypoint,
+            Remedy::StartWaypoint(String::new()),
             Remedy::StopRestoredNode,
             Remedy::ReadLogs(""),
             Remedy::SetZone(""),
@@ -551,9 +629,53 @@ mod tests {
             Remedy::SalvageSetAside,
             Remedy::RescueFiles("db".into()),
             Remedy::Recover,
-            Remedy::RestartMirror(String::new()),
-            Remedy::RetryBackup(String::new()),
+            Remedy::RestartMirror(job()),
+            Remedy::RetryBackup(job()),
+            Remedy::FirstBackup(job()),
         ]
+    }
+
+    fn job() -> Job {
+        Job::new("h", "db", "h:/backups")
+    }
+
+    #[test]
+    fn known_values_are_filled_in_and_only_a_complete_command_is_runnable() {
+        let advisor = Advisor {
+            launcher: Launcher::Operator,
+            waypoints: "w:1".into(),
+            ..Advisor::default()
+        };
+        for (remedy, expected, runs) in [
+            (
+                Remedy::RetryBackup(job()),
+                "polyfs backup create db /backups --waypoint w:1",
+                true,
+            ),
+            (
+                Remedy::StartWaypoint("w:1".into()),
+                "polyfs waypoint --listen w:1",
+                true,
+            ),
+            (
+                Remedy::AddNode(""),
+                "polyfs node --data DIR --listen ADDR --waypoint w:1",
+                false,
+            ),
+            (Remedy::RestartMirror(job()), "polyfs mirror ...", false),
+        ] {
+            let command = advisor.fix(&remedy, None).1;
+            assert_eq!((&*command, is_runnable(&command)), (expected, runs));
+        }
+        assert!(is_runnable("sudo kill -HUP $(pidof dockerd)"));
+        for command in [
+            "set image agent=IMAGE",
+            "restart mirror@NAME",
+            "restart deployment/NAME",
+            "--to OUT; true",
+        ] {
+            assert!(!is_runnable(command), "{command}");
+        }
     }
 
     #[test]
@@ -627,11 +749,11 @@ mod tests {
             namespace: "fs".into(),
         };
         let advisor = advisor(installation.clone(), installation);
-        let (advice, command) = advisor.fix(&Remedy::RetryBackup("h".into()), None);
+        let (advice, command) = advisor.fix(&Remedy::RetryBackup(job()), None);
         assert!(advice.contains("kubectl -n fs logs deploy/polyfs-backup -c schedule"));
         assert_eq!(
             command,
-            "kubectl -n fs exec deploy/polyfs-backup -- polyfs backup create VOLUME TARGET --passphrase-file /backup/passphrase"
+            "kubectl -n fs exec deploy/polyfs-backup -- polyfs backup create db /backups --passphrase-file /backup/passphrase"
         );
     }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use bytesize::ByteSize;
 use indicatif::ProgressBar;
 use polyfs_briefcase::{Briefcase, Folder, Peer};
+use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::{container, output};
 use polyfs_command_line::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
 use polyfs_mirror::{Options, TreePath};
@@ -214,10 +214,7 @@ fn verify(location: &Location, reporter: &Reporter) -> anyhow::Result<()> {
     let briefcase = open(location, false)?;
     scrub(&briefcase, u64::MAX, reporter.is_json())?;
     reporter.set("verified_bytes", briefcase.stored_bytes());
-    reporter.print(&format!(
-        "ok: {} verified",
-        ByteSize(briefcase.stored_bytes())
-    ))
+    reporter.print(&format!("ok: {} verified", bytes(briefcase.stored_bytes())))
 }
 
 fn repair(location: &Location, reporter: &Reporter) -> anyhow::Result<()> {

@@ -23,3 +23,18 @@ pub(crate) fn address(flags: &Cluster) -> ClusterAddress {
 pub(crate) async fn reach(flags: &Cluster) -> Result<ClusterAccess, FindError> {
     cluster::reach(address(flags)).await
 }
+
+/// A task of this process. Dropping it ends that.
+pub(crate) struct Background(tokio::task::AbortHandle);
+
+impl Background {
+    pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(tokio::runtime::Handle::current().spawn(work).abort_handle())
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,170 +1,107 @@
-//! `polyfs doctor`: checks this machine and the cluster, and gives a fix for each problem.
+//! `polyfs doctor`: the cluster's problems, and those of this machine, with the checks that passed.
 
-pub(crate) mod facts;
-pub(crate) mod finding;
-pub(crate) mod health;
 mod host;
 mod mounts;
-mod network;
-mod problem;
-pub(crate) mod setup;
 mod supervisor;
-#[cfg(test)]
-mod tests;
 
 use std::process::ExitCode;
 
 use polyfs_access::tolerance::Depth;
-use polyfs_command_line::{Cluster, Doctor};
-use polyfs_master::tolerance::Tolerance;
-use polyfs_net::find::FindError;
+use polyfs_cli_support::format::counted;
+use polyfs_command_line::Doctor;
 use polyfs_schema::escape::escaped;
 use polyfs_supervisor::local_host::LocalHost;
 use serde_json::{Value, json};
 
-use self::facts::Facts;
-use self::finding::{Check, Finding, Severity};
-use self::problem::Problem;
-use crate::advice::{Advisor, Remedy};
+use crate::advice::FIX_RELAYED_LINK;
+use crate::cluster;
 use crate::cluster::tolerance::{self, ToleranceReport};
-use crate::cluster::{self};
 use crate::machine::data_dir::data_dir;
+use crate::problems::code::{Check, Code};
+use crate::problems::{self, Finding, Severity, setup};
+use crate::status::facts::Facts;
 use crate::terminal::outcome;
-
-#[derive(Default)]
-struct Report {
-    findings: Vec<Finding>,
-    /// `None` if no cluster was found.
-    tolerance: Option<Tolerance>,
-    links: Vec<Value>,
-    advisor: Advisor,
-    /// Whether a cluster was found, all of whose nodes have a zone.
-    has_zones: bool,
-}
 
 /// Exits with 1 after an error, or with `--strict` a warning.
 pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
-    let mut report = cluster::block_on(async {
-        let mut report = examine(&options.common.cluster).await;
-        report.findings.extend(supervisor::check().await);
-        Ok(report)
+    let (facts, local_node) = cluster::block_on(async {
+        let facts = Facts::find(&options.common.cluster, Depth::Full).await;
+        Ok((facts, supervisor::check().await))
     })?;
-    report.findings.extend([host::kernel(), host::fuse()]);
-    report.findings.extend(mounts::check());
-    if !report.has_zones && crate::machine::boot_id::is_overridden() {
-        let is_passed = |it: &Finding| (it.check, it.severity) == (Check::Zones, Severity::Ok);
-        report.findings.retain(|it| !is_passed(it));
-        report.findings.push(host::container_boot_id());
+    let mut found = problems::examine(&facts);
+    found.extend(local_node.into_iter().chain(setup::local_clock(&facts)));
+    found.extend(facts.routes.relayed.iter().map(|(node, relay)| {
+        let relay = facts.hosts.label(*relay);
+        let text = format!(
+            "this machine has no working direct link to {node}; {relay} relays its traffic"
+        );
+        Code::LinkRelayed.warning(text, FIX_RELAYED_LINK)
+    }));
+    found.extend([host::kernel(), host::fuse()]);
+    found.extend(mounts::check());
+    let has_zones = facts.error.is_none() && facts.nodes.iter().all(|it| !it.zone.is_empty());
+    if !has_zones && crate::machine::boot_id::is_overridden() {
+        found.retain(|it| (it.check, it.severity) != (Check::Zones, Severity::Ok));
+        found.push(host::container_boot_id());
     }
     // Running nodes report on their own disks, and this machine may only mount.
-    if options.data.is_some() || report.tolerance.is_none() {
+    if options.data.is_some() || facts.error.is_some() {
         let installed = LocalHost::detect().map(|host| host.node_data());
         let data = data_dir(options.data.as_deref().or(installed.as_deref()))?;
-        report.findings.extend(host::disk(&data));
+        found.extend(host::disk(&data));
     }
-    report.findings.sort_by_key(|it| it.check);
-    outcome::print(&options.common, &report.to_json(), &report.to_text())?;
-    let limit = if options.strict {
-        Severity::Warning
-    } else {
-        Severity::Error
-    };
-    Ok(ExitCode::from(u8::from(report.worst() >= limit)))
+    found.sort_by_key(|it| it.check);
+    let worst = found
+        .iter()
+        .map(|it| it.severity)
+        .fold(Severity::Ok, Ord::max);
+    outcome::print(
+        &options.common,
+        &to_json(&facts, &found, worst),
+        &to_text(&facts, &found),
+    )?;
+    let is_failure = worst == Severity::Error || options.strict && worst == Severity::Warning;
+    Ok(ExitCode::from(u8::from(is_failure)))
 }
 
-async fn examine(named: &Cluster) -> Report {
-    let mut report = Report {
-        advisor: Advisor::local(),
-        ..Report::default()
-    };
-    let access = match cluster::reach(named).await {
-        Ok(access) => access,
-        Err(error) => {
-            report.findings.push(not_found(&error, &report.advisor));
-            // A new cluster forms only when all waypoints respond.
-            if matches!(error, FindError::NoCluster(_) | FindError::NotYet(_)) {
-                report
-                    .findings
-                    .extend(network::waypoints(&named.waypoint).await);
-            }
-            return report;
-        }
-    };
-    let facts = Facts::gather(&access, &named.waypoint, Depth::Full).await;
-    report.has_zones = facts.nodes.iter().all(|it| !it.zone.is_empty());
-    report.findings = health::check(&facts);
-    report.findings.extend(setup::check(&facts));
-    report.findings.extend(setup::local_clock(&facts));
-    report
-        .findings
-        .extend(network::waypoints(&named.waypoint).await);
-    (report.tolerance, report.links) = (Some(facts.tolerance), facts.links.to_json());
-    report.advisor = facts.hosts.advisor;
-    report
+fn to_json(facts: &Facts, found: &[Finding], worst: Severity) -> Value {
+    let checks = found.iter().map(|it| match it.problem(&facts.hosts.advisor) {
+        Some(problem) => json!(problem),
+        None => json!({ "check": it.check, "severity": it.severity, "message": it.message, "code": null, "fix": null, "command": null }),
+    });
+    let links = facts.round_trips.iter().map(|((a, b), time)| {
+        json!({ "nodes": [a, b], "round_trip_seconds": time.map(|it| it.as_secs_f64()) })
+    });
+    json!({
+        "status": worst,
+        "checks": Value::from_iter(checks),
+        "tolerance": facts.error.is_none().then(|| ToleranceReport::new(&facts.tolerance)),
+        "links": Value::from_iter(links),
+    })
 }
 
-fn not_found(error: &FindError, advisor: &Advisor) -> Finding {
-    let text = advisor.describe(error);
-    let Some(remedy) = Remedy::of_search(error) else {
-        return Check::Health
-            .skipped("no cluster was checked; name one with --waypoint or POLYFS_WAYPOINT");
-    };
-    let problem = match error {
-        FindError::NobodyToAsk | FindError::NoCluster(_) | FindError::NotYet(_) => {
-            return Problem::NoCluster.warning(text, remedy);
+fn to_text(facts: &Facts, found: &[Finding]) -> String {
+    let mut text = String::new();
+    for finding in found {
+        let (severity, check) = (finding.severity.name(), finding.check.name());
+        text += &format!("{severity:<8} {check:<13} {}\n", escaped(&finding.message));
+        if let Some(problem) = finding.problem(&facts.hosts.advisor) {
+            let (fix, command) = (escaped(&problem.fix), escaped(&problem.command));
+            text += &format!("{:>22} {fix}\n{:>22} {command}\n", "fix:", "$");
         }
-        FindError::Denied { .. } => Problem::SecretRefused,
-        FindError::Level(_) => Problem::BinaryTooOld,
-        FindError::Conflict(_) => Problem::ClusterConflict,
-        FindError::NoWaypoint(_) => Problem::WaypointUnreachable,
-        FindError::Lost(_) | FindError::NoMember { .. } | FindError::NoNode(_) => {
-            Problem::ClusterUnreachable
-        }
-    };
-    problem.error(text, remedy)
-}
-
-impl Report {
-    fn worst(&self) -> Severity {
-        self.findings
-            .iter()
-            .map(|it| it.severity)
-            .fold(Severity::Ok, Ord::max)
     }
-
-    fn to_json(&self) -> Value {
-        json!({
-            "status": self.worst().name(),
-            "checks": self.findings.iter().map(|it| it.to_json(&self.advisor)).collect::<Value>(),
-            "tolerance": self.tolerance.as_ref().map(ToleranceReport::new),
-            "links": self.links,
-        })
+    if facts.error.is_none() {
+        text += &format!("\n{}", escaped(&tolerance::summary(&facts.tolerance)));
     }
-
-    fn to_text(&self) -> String {
-        let mut text: String = self
-            .findings
-            .iter()
-            .map(|it| it.to_text(&self.advisor))
-            .collect();
-        if let Some(tolerance) = &self.tolerance {
-            text += &format!("\n{}", escaped(&tolerance::summary(tolerance)));
-        }
-        let [errors, warnings] = [Severity::Error, Severity::Warning].map(|severity| {
-            let count = self
-                .findings
-                .iter()
-                .filter(|it| it.severity == severity)
-                .count();
+    let count = |severity| found.iter().filter(|it| it.severity == severity).count();
+    match (count(Severity::Error), count(Severity::Warning)) {
+        (0, 0) => text + "\nno problems found",
+        (errors, warnings) => {
+            let errors = counted(errors, "error", "errors");
             format!(
-                "{count} {}{}",
-                severity.name(),
-                if count == 1 { "" } else { "s" }
+                "{text}\n{errors}, {}",
+                counted(warnings, "warning", "warnings")
             )
-        });
-        match self.worst() {
-            Severity::Ok => text + "\nno problems found",
-            _ => format!("{text}\n{errors}, {warnings}"),
         }
     }
 }

@@ -37,7 +37,7 @@ const fn topic(topic: Topic) -> &'static str {
 }
 
 /// An element of `polyfs events --json`.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(crate) struct EventRow {
     time: String,
     topic: &'static str,

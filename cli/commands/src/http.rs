@@ -1,7 +1,5 @@
 //! `--http`: connects the HTTP server to the nodes of this process.
 
-pub(crate) mod overview;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +16,6 @@ use polyfs_schema::volume::Phase;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
 
-use self::overview::Overview;
 use crate::cluster::ClusterAccess;
 use crate::console;
 use crate::metrics::{self, Exporter};
@@ -29,7 +26,8 @@ const STOPPING: &str = "the node is stopping";
 const SNAPSHOTS_LISTED_MAX: usize = 50;
 const SNAPSHOTS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The labels whose values need a login.
-const PRIVATE_LABELS: [&str; 7] = [
+const PRIVATE_LABELS: [&str; 8] = [
+    "subject=",
     "volume=",
     "host=",
     "mountpoint=",
@@ -85,8 +83,6 @@ impl Http {
                 node: first.handle(),
                 access: first.handle().access(),
                 exporter: Exporter::new(nodes.iter().map(|it| it.handle()).collect(), waypoints),
-                waypoints: waypoints.into(),
-                overview: tokio::sync::Mutex::default(),
             }));
         }
     }
@@ -131,8 +127,6 @@ struct Documents {
     node: Arc<dyn NodeHandle>,
     access: ClusterAccess,
     exporter: Exporter,
-    waypoints: Vec<String>,
-    overview: tokio::sync::Mutex<Overview>,
 }
 
 impl Documents {
@@ -159,13 +153,10 @@ impl Documents {
                     without_names(&text)
                 }
             }
-            Resource::Status => self
-                .overview
-                .lock()
-                .await
-                .refresh(&self.access, &self.waypoints)
-                .await
-                .to_string(),
+            Resource::Status => {
+                let observed = self.exporter.observer.next().await.ok_or(STOPPING)?;
+                json!(observed.1).to_string()
+            }
             Resource::Load => self.exporter.live().await.to_string(),
             Resource::Snapshots => {
                 let mut listed = Map::new();

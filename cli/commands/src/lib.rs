@@ -27,6 +27,7 @@ mod metrics;
 mod mirror;
 mod mount;
 mod node;
+mod problems;
 mod recover;
 mod salvage;
 mod scrub;
@@ -43,6 +44,7 @@ mod up;
 mod volume;
 mod watch;
 mod waypoint;
+mod webhook;
 
 use std::process::ExitCode;
 

@@ -13,31 +13,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use polyfs_access::metrics::HISTORY_STEPS;
-use polyfs_access::status::ClusterView;
-use polyfs_access::tolerance::Depth;
-use polyfs_access::{mirrors, placement, volume};
 use polyfs_connect::metrics::{clock, request};
 use polyfs_daemon::handle::NodeHandle;
-use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
 use polyfs_net::wire::{Call, Reply};
+use polyfs_schema::admin::Request;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::metrics::{Load, MountReport, MountReports};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::exposition::Exposition;
-use crate::cluster::hosts::Hosts;
-use crate::cluster::{ClusterAccess, tolerance};
+use crate::cluster::ClusterAccess;
+use crate::status::facts::Facts;
+use crate::status::observer::Observer;
 
 /// The media type of [`Exporter::text`].
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Bounds the work that HTTP requests can cause.
 const CACHE_TIME: Duration = Duration::from_secs(1);
-const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Covers the probe of a broken link.
-const TOLERANCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time, a scrape gets the previous observation.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reports at all reachable nodes.
 #[derive(Default)]
@@ -90,7 +87,7 @@ impl Collected {
 pub(crate) struct Exporter {
     nodes: Vec<Arc<dyn NodeHandle>>,
     access: ClusterAccess,
-    waypoints: Vec<String>,
+    pub(crate) observer: Observer,
     /// With and without the cluster's series.
     texts: [Mutex<(Instant, String)>; 2],
     live: Mutex<(Instant, Value)>,
@@ -105,7 +102,7 @@ impl Exporter {
         let expired = Instant::now();
         Self {
             access: nodes[0].access(),
-            waypoints: waypoints.into(),
+            observer: Observer::start(nodes[0].access(), waypoints.into()),
             nodes,
             texts: [(); 2].map(|()| Mutex::new((expired, String::new()))),
             live: Mutex::new((expired, Value::Null)),
@@ -120,7 +117,7 @@ impl Exporter {
             let mut mounts = None;
             if !node_only {
                 mounts = Some(
-                    tokio::join!(self.collect(), self.ask_master(&mut out))
+                    tokio::join!(self.collect(), self.observe(&mut out))
                         .0
                         .mounts,
                 );
@@ -155,63 +152,58 @@ impl Exporter {
         Collected::fetch(&self.access, self.nodes.first().map(Arc::as_ref)).await
     }
 
-    /// Adds what the master returns in time.
-    async fn ask_master(&self, out: &mut Exposition) {
-        let (access, mut is_reachable, mut known) = (&self.access, false, None);
-        let requests = async {
-            let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
-            else {
-                return;
-            };
-            is_reachable = true;
-            series::cluster(out, &status);
-            if let Some(health) = polyfs_access::mount_health::list(access).await {
-                mount_health::series(out, &health);
-            }
-            if let Ok(blocks) = volume::erasure::status(access).await {
-                series::sealed_blocks(out, &blocks.unwrap_or_default());
-            }
-            let mut space = None;
-            if let Ok(found) = volume::space::status(access).await {
-                series::space(out, space.insert(found));
-            }
-            if let Ok(volumes) = volume::list(access).await {
-                let claims = volume::claims::list(access).await.unwrap_or_default();
-                series::claims(out, &volumes, &claims);
-                series::volumes(out, volumes, space.as_ref());
-            }
-            if let Some(MirrorReply::Mirrors(all)) =
-                mirrors::request(access, MirrorRequest::List).await
-            {
-                series::mirrors(out, &all);
-            }
-            if let Ok(all) = volume::backups::list(access).await {
-                series::backups(out, &all);
-            }
-            if let Some(placed) = placement::status(access).await
-                && let Ok(all) = volume::policy::list(access).await
-            {
-                policies::series(out, &placed, &all);
-            }
-            if let Some(nodes) = placement::copy_only_nodes(access).await {
-                policies::copy_only_series(out, &status.nodes, &nodes);
-            }
-            known = Some(ClusterView::Cluster(status));
+    /// Adds the series of the cluster.
+    async fn observe(&self, out: &mut Exposition) {
+        // The facts take longer without a quorum, so a small request shows its loss at once.
+        let probe = self
+            .access
+            .ask_master(MasterRequest::Operator(Request::Settings));
+        let (fresh, probe) = tokio::join!(
+            timeout(OBSERVER_TIMEOUT, self.observer.next()),
+            timeout(OBSERVER_TIMEOUT, probe)
+        );
+        let is_reachable = match fresh {
+            Ok(Some(observed)) => observed.0.master().is_some(),
+            _ => matches!(probe, Ok(Some(_))),
         };
-        let _ = timeout(MASTER_TIMEOUT, requests).await;
-        if let Some(known) = known {
-            let assess = async {
-                let hosts = Hosts::fetch(access, &known).await;
-                tolerance::assess(access, (&known, &hosts), &self.waypoints, Depth::Quick).await
-            };
-            if let Ok(assessment) = timeout(TOLERANCE_TIMEOUT, assess).await {
-                series::tolerance(out, &assessment.tolerance);
-            }
-        }
         out.with(&[]).flag(
             "cluster_master_reachable",
             "Whether the master responded to this scrape.",
             is_reachable,
         );
+        if let Some((facts, document)) = self.observer.latest().as_deref() {
+            series::problems(out, &document.status.problems);
+            if is_reachable {
+                cluster_series(out, facts);
+            }
+        }
+    }
+}
+
+fn cluster_series(out: &mut Exposition, facts: &Facts) {
+    let Some(status) = facts.master() else {
+        return;
+    };
+    series::cluster(out, status);
+    series::tolerance(out, &facts.tolerance);
+    if facts.blocks.0.is_some() || facts.is_complete() {
+        series::sealed_blocks(out, &facts.blocks.0.clone().unwrap_or_default());
+    }
+    series::mirrors(out, facts.mirrors.0.as_deref().unwrap_or_default());
+    series::backups(out, facts.backups.0.as_deref().unwrap_or_default());
+    if let Some(health) = &facts.mounts.0 {
+        mount_health::series(out, health);
+    }
+    if let Some(nodes) = &facts.placement.1 {
+        policies::copy_only_series(out, &status.nodes, nodes);
+    }
+    if let Some(listing) = &facts.volumes {
+        let space = listing.settings.space.as_ref();
+        space.inspect(|it| series::space(out, it));
+        series::claims(out, &listing.volumes, &listing.settings.claims);
+        series::volumes(out, listing.volumes.clone(), space);
+        if let Some(placed) = &facts.placement.0 {
+            policies::series(out, placed, &listing.settings.policies);
+        }
     }
 }

@@ -19,13 +19,13 @@ use polyfs_schema::level::Level;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::{cgroup, install};
 
-use crate::cluster::hosts::NodeReport;
+use crate::cluster::hosts;
 use crate::containers::maintenance;
 use crate::credentials::default_secret;
 use crate::http::Http;
 use crate::machine::listen::{advertised_address, check_address, hidden_loopback, warn_if_open};
 use crate::machine::path_checks;
-use crate::{cluster, mount, waypoint};
+use crate::{cluster, mount, waypoint, webhook};
 
 /// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
@@ -112,6 +112,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         join_only: options.join_only,
     };
     crate::machine::boot_id::warn_without(&config.zone);
+    let waypoints = config.waypoints.clone();
     let mut end = signals::listen()?;
     let mut running = tokio::select! {
         biased;
@@ -119,11 +120,15 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         reason = maintenance::until_stopped() => return Err(reason),
         running = opened.serve(config) => running.map_err(classify)?,
     };
-    http.attach(std::slice::from_ref(&running), &options.waypoint);
+    http.attach(std::slice::from_ref(&running), &waypoints);
     crate::machine::tags::report(&*running, &options.data);
-    let _report = NodeReport::send(&*running);
+    let tasks = [
+        hosts::report(&*running),
+        webhook::notifier::start(&*running, &waypoints),
+    ];
     signals::announce("ready", &running.handle().address())?;
     let result = run_until_stopped(&mut *running, options, &mut end).await;
+    drop(tasks);
     running.stop().await;
     result
 }

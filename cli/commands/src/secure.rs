@@ -38,16 +38,7 @@ pub(crate) enum SecurityWarning {
 }
 
 impl SecurityWarning {
-    pub(crate) const fn code(&self) -> &'static str {
-        match self {
-            Self::NoSecret => "no_secret",
-            Self::PlaintextPeers(_) => "plaintext_peers",
-            Self::PlaintextAllowed => "plaintext_allowed",
-            Self::SecretRotation(_) => "secret_rotation",
-        }
-    }
-
-    /// The first part of the text, without advice or details.
+    /// The text without advice.
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::NoSecret => {
@@ -55,22 +46,24 @@ impl SecurityWarning {
             }
             Self::PlaintextPeers(peers) => format!("still using plaintext: {}", peers.join(", ")),
             Self::PlaintextAllowed => "the cluster still accepts plaintext".into(),
-            Self::SecretRotation(_) => "a secret rotation is in progress".into(),
+            Self::SecretRotation(nodes) => {
+                format!("a secret rotation is in progress; fingerprints: {nodes}")
+            }
         }
     }
 }
 
 impl fmt::Display for SecurityWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; ", self.summary())?;
-        match self {
-            Self::NoSecret => f.write_str("see `polyfs secure --help` to add a secret"),
-            Self::PlaintextPeers(_) => f.write_str(
-                "restart or reload them with the secret in its default place, or with --secret-file --allow-plaintext, then run `polyfs secure`",
-            ),
-            Self::PlaintextAllowed => f.write_str("run `polyfs secure`"),
-            Self::SecretRotation(nodes) => write!(f, "fingerprints: {nodes}"),
-        }
+        let advice = match self {
+            Self::NoSecret => "; see `polyfs secure --help` to add a secret",
+            Self::PlaintextPeers(_) => {
+                "; restart or reload them with the secret in its default place, or with --secret-file --allow-plaintext, then run `polyfs secure`"
+            }
+            Self::PlaintextAllowed => "; run `polyfs secure`",
+            Self::SecretRotation(_) => "",
+        };
+        write!(f, "{}{advice}", self.summary())
     }
 }
 
@@ -174,12 +167,6 @@ impl Survey {
         warnings
     }
 
-    /// The lines of `polyfs status`, each after a newline.
-    pub(crate) fn to_text(&self) -> String {
-        let warnings = self.warnings().into_iter();
-        warnings.map(|it| format!("\nwarning: {it}")).collect()
-    }
-
     pub(crate) fn summary(&self) -> SecuritySummary {
         let node = |(id, report): (&NodeId, &SecurityReport)| NodeSecurity {
             id: *id,
@@ -202,7 +189,7 @@ impl Survey {
 #[derive(Clone, Serialize)]
 pub(crate) struct SecuritySummary {
     /// `None` if no node reported its mode.
-    pub(crate) tls: Option<&'static str>,
+    tls: Option<&'static str>,
     plaintext_peers: Vec<String>,
     nodes: Vec<NodeSecurity>,
 }

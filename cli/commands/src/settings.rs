@@ -14,11 +14,19 @@ use serde_json::json;
 use crate::cluster::admin::{OTHER_ANSWER, ask, order};
 use crate::terminal::outcome::print;
 use crate::terminal::prompt::{Confirmation, confirm};
+use crate::webhook;
 
 /// `polyfs settings`. What is wrong with a name or a value is said before anybody is asked.
 pub(crate) fn run(command: &SettingsCommand) -> anyhow::Result<()> {
     match command {
         SettingsCommand::Get { name, common } => show_settings(name.as_deref(), common),
+        SettingsCommand::Test { common, .. } => webhook::test(common),
+        SettingsCommand::Set {
+            name,
+            value,
+            common,
+            ..
+        } if name == settings::WEBHOOK => webhook::set(common, value),
         SettingsCommand::Set {
             name,
             value,
@@ -59,6 +67,9 @@ fn show_settings(name: Option<&str>, options: &CommonOptions) -> anyhow::Result<
     let Answer::Settings(mut lines) = ask(options, &Request::Settings)? else {
         bail!(OTHER_ANSWER);
     };
+    if name.is_none_or(|name| name == settings::WEBHOOK) {
+        lines.push(webhook::setting(options)?);
+    }
     lines.retain(|line| name.is_none_or(|name| line.name == name));
     let mut table = table(&["name", "value", "default", "meaning"]);
     for line in &lines {

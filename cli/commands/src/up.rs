@@ -19,14 +19,14 @@ use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::{PlaintextPeers, TokioRuntime};
 use polyfs_schema::volume::{Setting, VolumeError};
 
-use crate::cluster::hosts::NodeReport;
-use crate::cluster::{self, ClusterAccess};
+use crate::cluster::{self, ClusterAccess, hosts};
 use crate::credentials::default_secret;
 use crate::http::Http;
 use crate::machine::data_dir::{data_dir, node_directory};
 use crate::machine::listen::{is_loopback, warn_if_open};
 use crate::machine::path_checks;
 use crate::mount;
+use crate::webhook::notifier;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -64,7 +64,9 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         polyfs_cli_support::output::notice(DEVELOPMENT_BUILD);
     }
     http.attach(&nodes, &[]);
-    let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
+    let tasks = Vec::from_iter(
+        (nodes.iter()).flat_map(|it| [hosts::report(&**it), notifier::start(&**it, &[])]),
+    );
     let first = nodes.first_mut().context("there is at least one node")?;
     let access = first.handle().access();
     let result = async {
@@ -85,7 +87,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         .await
     }
     .await;
-    drop(access);
+    drop((access, tasks));
     if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
         tracing::warn!(
             "unmounted; this node and its waypoint are stopping too. Run polyfs up again if other nodes depend on them"

@@ -12,7 +12,7 @@ mod rename;
 pub(crate) mod services;
 pub(crate) mod snapshot_limit;
 pub(crate) mod space;
-mod status;
+pub(crate) mod status;
 mod table;
 
 use std::collections::BTreeMap;
@@ -47,7 +47,6 @@ use self::creation::{clone, create};
 use self::policy::{Placement, PlacementRow, PolicyRow};
 use self::snapshot_limit::LimitWarning;
 use self::space::SpaceSummary;
-pub(crate) use self::status::status_text;
 use self::table::{UNAVAILABLE, to_table};
 use crate::cluster::{self, ClusterAccess};
 use crate::terminal::outcome::{failure, report};
@@ -58,13 +57,13 @@ pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
     level: Level,
     erasure: BTreeMap<VolumeId, Duration>,
-    policies: BTreeMap<VolumeId, Policy>,
-    claims: BTreeMap<VolumeId, Claim>,
+    pub(crate) policies: BTreeMap<VolumeId, Policy>,
+    pub(crate) claims: BTreeMap<VolumeId, Claim>,
     declarations: BTreeMap<VolumeId, Declaration>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
     /// `None` until it is fetched.
-    space: Option<SpaceStatus>,
+    pub(crate) space: Option<SpaceStatus>,
 }
 
 impl Settings {
@@ -168,7 +167,7 @@ impl Settings {
 /// All volumes with their settings.
 pub(crate) struct Listing {
     pub(crate) volumes: Vec<VolumeInfo>,
-    settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 impl Listing {
@@ -333,12 +332,16 @@ async fn conclude(
         }
         output::notice(&format!("warning: {outage}"));
     }
-    if let Some(warning) = quota_warning(changed) {
-        output::notice(&warning);
+    if let Some((text, _)) = status::quota_warning(changed) {
+        output::notice(&format!(
+            "warning: {text}; delete files, or raise --size or --files; see `polyfs volume set --help`"
+        ));
     }
     let settings = Settings::fetch(access).await?;
     if let Some(warning) = settings.limit_warning(changed) {
-        output::notice(&warning.to_line());
+        output::notice(&format!(
+            "warning: {warning}; remove snapshots, or raise --snapshot-limit"
+        ));
     }
     settings.warn_of_unused_erasure(changed);
     let note = match command.snapshot_flags().visibility {
@@ -542,20 +545,8 @@ fn summary(volume: &VolumeInfo, settings: &Settings, is_available: bool) -> Stri
     }
 }
 
-/// A warning for a volume that has used 90% of either limit.
-fn quota_warning(volume: &VolumeInfo) -> Option<String> {
-    let (name, quota, usage) = (&volume.record.name, volume.record.quota, volume.usage);
-    let percent =
-        |used: u64, limit: Option<u64>| (u128::from(used) * 100).checked_div(limit?.into());
-    let used = percent(usage.bytes, quota.bytes).max(percent(usage.files, quota.files))?;
-    (used >= 90 && volume.is_live()).then(|| {
-        format!("warning: volume {name} uses {used}% of its quota; delete files, or raise --size or --files; see `polyfs volume set --help`")
-    })
-}
-
 /// A volume in the output of `--json`.
 #[derive(Clone, Serialize)]
-#[cfg_attr(test, derive(Default))]
 pub(crate) struct VolumeRow {
     pub(crate) name: String,
     pub(crate) id: VolumeId,
@@ -585,12 +576,6 @@ pub(crate) struct VolumeRow {
     pub(crate) mounts: Vec<String>,
     pub(crate) created: Option<String>,
     pub(crate) purge_at: Option<String>,
-}
-
-impl VolumeRow {
-    pub(crate) fn is_ready(&self) -> bool {
-        self.state == Phase::Ready.word()
-    }
 }
 
 #[derive(Clone, Serialize)]

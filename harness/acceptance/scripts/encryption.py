@@ -9,6 +9,7 @@ import hashlib
 import json
 import os
 import random
+import re
 import threading
 import time
 from collections.abc import Iterator
@@ -254,7 +255,7 @@ def await_nodes(cluster: Cluster, encrypted: int) -> None:
 
     cluster.wait(is_reached)
     assert ("mixed_encryption" in doctor_codes()) == (0 < encrypted < 3)
-    assert run("status").count("encrypted") == encrypted
+    assert len(re.findall(r"^ *n\d.* encrypted", run("status"), re.MULTILINE)) == encrypted
 
 
 def replace_node(cluster: Cluster, number: int) -> None:

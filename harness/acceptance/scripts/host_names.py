@@ -56,7 +56,7 @@ def main() -> None:
         names,
         lambda it: it["health"] == "degraded" and it["nodes"][2]["state"] != "alive",
     )
-    assert "(charlie) is unreachable" in run("doctor")
+    assert "node charlie (n3) at 127.0.0.1:7003 is unreachable" in run("doctor")
     nodes[0].kill()
     expect("the names need no quorum", names, lambda it: it["master"] is None)
 

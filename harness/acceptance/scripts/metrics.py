@@ -94,7 +94,7 @@ def check_rules() -> None:
         + sync
         + '{le="1"}',
         "1x40": "cluster_unavailable_groups cluster_repair_backlog_groups node_capacity_bytes node_disk_stalled "
-        "cluster_lost_blocks cluster_degraded_blocks backup_age_limit_seconds node_slow mount_stuck_seconds "
+        "cluster_lost_blocks cluster_degraded_blocks backup_age_limit_seconds node_slow mount_stuck_seconds cluster_problems "
         'node_info node_leaders volume_files volume_quota_files mirror_running cluster_mounts{job="other"}',
         "0+99x40": "node_damaged_replicas_total node_elections_total mirror_lag_seconds mount_io_errors_total "
         "backup_age_seconds mount_write_losses_total mount_oldest_operation_seconds "

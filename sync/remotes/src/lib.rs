@@ -1,6 +1,7 @@
 //! Mirror targets on SFTP, S3 and FTP servers (docs/reference/mirror-targets.md).
 
 mod ftp;
+pub mod http;
 mod s3;
 mod sftp;
 mod support;

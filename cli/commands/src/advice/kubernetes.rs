@@ -2,7 +2,7 @@
 
 use polyfs_schema::escape::quoted;
 
-use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, rescue_files};
+use super::{Fix, Job, Remedy, host_command, rescue_files};
 
 pub(super) fn logs(namespace: &str, component: &str) -> String {
     let kubectl = format!("kubectl -n {}", quoted(namespace));
@@ -54,7 +54,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
         ),
         Remedy::StartNodes => start(""),
         Remedy::StartNode(more) => start(more),
-        Remedy::StartWaypoint => (
+        Remedy::StartWaypoint(_) => (
             "The pods polyfs-host run the waypoints. Start their machines, and open TCP port 7790. Their logs show any error:".into(),
             logs("host"),
         ),
@@ -88,14 +88,14 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             "Only if their disks are lost for good, run this on every surviving machine. It shows what would be lost, and asks.".into(),
             maintain("recover"),
         ),
-        Remedy::RestartMirror(host) => (
-            format!("Check the target, and restart the mirror, whose host name is {host}. {FORGET_MIRROR}"),
-            "kubectl rollout restart deployment/NAME".into(),
-        ),
-        // These are the names in kubernetes/examples/backup.yml. The agents have no passphrase or credentials.
-        Remedy::RetryBackup(host) => (
-            format!("Check the target, and the log of the schedule on {host}: `{kubectl} logs deploy/polyfs-backup -c schedule`. {FORGET_BACKUP} To try one now:"),
-            format!("{kubectl} exec deploy/polyfs-backup -- polyfs backup create VOLUME TARGET --passphrase-file /backup/passphrase"),
-        ),
+        Remedy::RestartMirror(job) => (job.restart_mirror(), "kubectl rollout restart deployment/NAME".into()),
+        Remedy::RetryBackup(job) => (job.retry_backup(&format!(": `{kubectl} logs deploy/polyfs-backup -c schedule`")), back_up(&kubectl, job)),
+        Remedy::FirstBackup(job) => ("Add them to the schedule, or back each up:".into(), back_up(&kubectl, job)),
     }
+}
+
+/// These are the names in kubernetes/examples/backup.yml. The agents have no passphrase or credentials.
+fn back_up(kubectl: &str, job: &Job) -> String {
+    let create = job.create_backup();
+    format!("{kubectl} exec deploy/polyfs-backup -- {create} --passphrase-file /backup/passphrase")
 }

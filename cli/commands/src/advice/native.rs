@@ -58,7 +58,7 @@ fn with_units(remedy: &Remedy, advice: &str) -> Option<(String, &'static str)> {
             "systemctl edit polyfs-node",
         ),
         Remedy::SeparateClusters => ("They are POLYFS_WAYPOINT in /etc/polyfs/node.env.", RESTART),
-        Remedy::StartWaypoint => (
+        Remedy::StartWaypoint(_) => (
             "The units' list is POLYFS_WAYPOINT in /etc/polyfs. On a waypoint's machine, one of these must run:",
             "systemctl status polyfs-node polyfs-waypoint",
         ),

@@ -231,6 +231,7 @@ impl<'a> Runner<'a> {
             snapshot_prefix,
         };
         self.report(volume, Some(last), self.problem.clone()).await;
+        self.forget_failed_commands(volume).await;
         let json = json!({
             "done": true,
             "backup": to_json(&summary),
@@ -246,17 +247,30 @@ impl<'a> Runner<'a> {
         Ok((json, text))
     }
 
-    /// A single command's failure is recorded only for a known series, so that a mistyped target leaves no alert.
+    /// A single command's failure is recorded only for a known series, or a volume without any. So a mistyped target leaves
+    /// no alert once the volume has a backup.
     pub(super) async fn report_failure(&self, volume: &VolumeInfo, error: &anyhow::Error) {
         if error.is::<Interrupted>() {
             return;
         }
         let key = self.key(volume);
         let is_tracked = self.interval.is_some()
-            || (backups::list(&self.access).await)
-                .is_ok_and(|all| all.iter().any(|it| it.key == key));
+            || backups::list(&self.access).await.is_ok_and(|mut all| {
+                all.retain(|it| it.key.volume == volume.id);
+                all.is_empty() || all.iter().any(|it| it.key == key)
+            });
         if is_tracked {
             self.report(volume, None, Some(self.cause(error))).await;
+        }
+    }
+
+    /// Drops the record of a single command that failed to make the volume's first backup.
+    async fn forget_failed_commands(&self, volume: &VolumeInfo) {
+        for BackupInfo { key, record, .. } in backups::list(&self.access).await.unwrap_or_default()
+        {
+            if key.volume == volume.id && record.last.is_none() && record.interval.is_none() {
+                drop(backups::report(&self.access, BackupEntry { key, attempt: None }).await);
+            }
         }
     }
 

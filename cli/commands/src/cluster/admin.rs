@@ -14,14 +14,14 @@ use crate::cluster;
 use crate::terminal::outcome::print;
 
 pub(crate) const OTHER_ANSWER: &str = "unexpected response from the master";
+pub(crate) const NO_MASTER: &str =
+    "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command";
 
 pub(crate) fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
     cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         let answer = polyfs_access::status::operate(&access, request).await;
-        answer.context(
-            "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
-        )
+        answer.context(NO_MASTER)
     })
 }
 

@@ -23,41 +23,49 @@ use crate::cluster::hosts::Hosts;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const VOLUMES_NAMED_MAX: usize = 8;
 
+/// Each waypoint's address, with its IP addresses if it responds, and else the error.
+pub(crate) type Waypoints = Vec<(String, Result<BTreeSet<IpAddr>, String>)>;
+
 /// Assesses the nodes and these waypoints.
 pub(crate) async fn assess(
     access: &ClusterAccess,
     (known, hosts): (&ClusterView, &Hosts),
     waypoints: &[String],
     depth: Depth,
-) -> Assessment {
+) -> (Assessment, Waypoints) {
     let limit = access.links().deadline(TIMEOUT) * if depth == Depth::Quick { 1 } else { 3 };
-    let (mut assessment, responding) = tokio::join!(
+    let (mut assessment, probes) = tokio::join!(
         tolerance::assess(access, known, depth),
-        join_all(waypoints.iter().map(|it| locate(it, limit)))
+        probe_all(waypoints, limit)
     );
     // Docker and Kubernetes place waypoints themselves.
     let is_native = |id| (hosts.installation(id)).is_none_or(|it| *it == Installation::Native);
     let nodes = assessment.tolerance.running().to_vec();
     let addresses = join_all(nodes.iter().map(|it| resolve(&it.address, limit))).await;
-    let beside = |(waypoint, ips): (String, BTreeSet<IpAddr>)| {
+    let beside = |(waypoint, ips): (&String, &BTreeSet<IpAddr>)| {
         let is_here = ips.iter().any(IpAddr::is_loopback);
         let is_its_host = |ip: &IpAddr| ips.contains(ip) || is_here && is_local(*ip);
         let nodes = nodes.iter().zip(&addresses);
         let nodes = nodes.filter(|(node, ips)| is_native(node.id) && ips.iter().any(is_its_host));
-        (waypoint, nodes.map(|(node, _)| node.id).collect())
+        (waypoint.clone(), nodes.map(|(node, _)| node.id).collect())
     };
-    let located = Vec::from_iter(responding.into_iter().flatten().map(beside));
+    let responding =
+        (probes.iter()).filter_map(|(address, ips)| Some((address, ips.as_ref().ok()?)));
+    let located = Vec::from_iter(responding.map(beside));
     assessment.tolerance.set_waypoints(&located);
-    assessment
+    (assessment, probes)
 }
 
-/// A waypoint with its IP addresses, if it responds.
-async fn locate(waypoint: &str, limit: Duration) -> Option<(String, BTreeSet<IpAddr>)> {
-    timeout(limit, probe(&TokioRuntime::new(), waypoint))
-        .await
-        .ok()?
-        .ok()?;
-    Some((waypoint.into(), resolve(waypoint, limit).await))
+pub(crate) async fn probe_all(waypoints: &[String], limit: Duration) -> Waypoints {
+    let locate = |address: String| async move {
+        let ips = match timeout(limit, probe(&TokioRuntime::new(), &address)).await {
+            Ok(Ok(_)) => Ok(resolve(&address, limit).await),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("no response in time".into()),
+        };
+        (address, ips)
+    };
+    join_all(Vec::from_iter(waypoints.iter().cloned().map(locate))).await
 }
 
 async fn resolve(address: &str, limit: Duration) -> BTreeSet<IpAddr> {
@@ -75,19 +83,6 @@ fn list(nodes: &[NodeId]) -> List<NodeId> {
     List::abridged(nodes.to_vec(), usize::MAX)
 }
 
-/// A warning for each machine that data depends on only because it has several nodes.
-pub(crate) fn shared_machines(tolerance: &Tolerance) -> Vec<String> {
-    let machines = tolerance.machines().into_iter();
-    let warning = |it: FailureDomain| {
-        let (nodes, name) = (list(&it.nodes), it.name);
-        format!("{nodes} share the machine {name}, whose failure would make data unavailable")
-    };
-    machines
-        .filter(|it| tolerance.is_concentrated(it))
-        .map(warning)
-        .collect()
-}
-
 pub(crate) fn summary(tolerance: &Tolerance) -> String {
     let names = |all: &[FailureDomain], may_fail: bool| {
         // Cloned virtual machines often share a host name.
@@ -103,22 +98,28 @@ pub(crate) fn summary(tolerance: &Tolerance) -> String {
     let (spare, critical) = (names(&machines, true), names(&machines, false));
     let failures = tolerance.failures();
     let mut text = match failures {
-        1 => "Any one machine may fail now.".into(),
-        count @ 2.. => format!("Any {count} machines may fail now."),
-        0 if !spare.is_empty() => format!("One machine may fail now, but not {critical}."),
-        0 if !nodes.is_empty() && nodes.iter().all(|it| it.may_fail) => {
+        _ if !spare.is_empty() && !critical.is_empty() => {
+            format!("One machine may fail now, but not {critical}.")
+        }
+        _ if !spare.is_empty() && failures > 1 => format!("Any {failures} machines may fail now."),
+        1.. if !spare.is_empty() => "Any one machine may fail now.".into(),
+        _ if !nodes.is_empty() && nodes.iter().all(|it| it.may_fail) => {
             "Any one node may fail now, but no whole machine.".into()
         }
-        0 if !tolerance.unreplicated().is_empty() => "No machine may fail now.".into(),
-        0 => return "No machine may fail now.".into(),
+        _ if !tolerance.unreplicated().is_empty() => "No machine may fail now.".into(),
+        _ => return "No machine may fail now.".into(),
     };
-    let named = |(volume, nodes): &(String, Vec<NodeId>)| format!("{volume} ({})", list(nodes));
+    let named = |(volume, nodes): &(String, Vec<NodeId>)| {
+        let holds = |it: &&FailureDomain| it.nodes.iter().any(|node| nodes.contains(node));
+        let hosts = Vec::from_iter(machines.iter().filter(holds).map(|it| it.name.as_str()));
+        format!("{volume} ({})", hosts.join(", "))
+    };
     let volumes = List::abridged(
         Vec::from_iter(tolerance.unreplicated().iter().map(named)),
         VOLUMES_NAMED_MAX,
     );
     if !volumes.named.is_empty() {
-        text += &format!(" Volumes with one replica depend on their nodes: {volumes}.");
+        text += &format!(" Volumes with one replica need their hosts to stay up: {volumes}.");
     }
     if let Some(host) = (machines.iter()).find(|it| {
         tolerance.check_waypoints(&it.nodes).is_err() && tolerance.keeps_quorums(&it.nodes)

@@ -9,19 +9,17 @@ use std::time::{Duration, Instant};
 use nix::sys::{stat::makedev, statvfs::fstatvfs, utsname::uname};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::paths;
-use polyfs_schema::diagnosis::FilesystemFlaw;
 use procfs::KernelVersion;
 use procfs::process::Process;
 
-use super::finding::{Check, Finding, Fix};
-use super::problem::Problem;
 use crate::advice::Remedy;
 use crate::machine::path_checks;
+use crate::problems::Finding;
+use crate::problems::code::{Check, Code};
+use crate::problems::setup::{flaw, slow_sync};
 
 const FUSE_DEVICE: u64 = makedev(10, 229);
 const CAP_SYS_ADMIN: u64 = 1 << 21;
-/// A healthy spinning disk stays below this.
-const SYNC_MAX: Duration = Duration::from_millis(50);
 const SYNC_SAMPLES: u8 = 15;
 const SYNC_BUDGET: Duration = Duration::from_secs(2);
 const DISK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,13 +32,13 @@ pub(super) fn kernel() -> Finding {
     kernel_release(&release.unwrap_or_default())
 }
 
-pub(super) fn kernel_release(release: &str) -> Finding {
+fn kernel_release(release: &str) -> Finding {
     match release
         .parse()
         .map(|it: KernelVersion| (it.major, it.minor))
     {
         Err(_) => Check::Kernel.skipped(&format!("unrecognised release {release:?}")),
-        Ok(version) if version < (5, 10) => Problem::KernelTooOld.error(
+        Ok(version) if version < (5, 10) => Code::KernelTooOld.error(
             format!("Linux {release} is older than 5.10, the oldest supported kernel"),
             (
                 "Install a newer kernel and reboot. On Debian:",
@@ -55,15 +53,15 @@ pub(super) fn kernel_release(release: &str) -> Finding {
 }
 
 pub(super) fn container_boot_id() -> Finding {
-    Problem::ContainerBootId.warning(
+    Code::ContainerBootId.warning(
         crate::machine::boot_id::PROBLEM.into(),
         Remedy::SetZone("Give each node the name of its physical machine as its zone."),
     )
 }
 
 pub(super) fn fuse() -> Finding {
-    let fail = |cause: &str, fix: Fix<'_>| {
-        Problem::CannotMount.error(format!("this machine cannot mount: {cause}"), fix)
+    let fail = |cause: &str, fix: (&str, &str)| {
+        Code::CannotMount.error(format!("this machine cannot mount: {cause}"), fix)
     };
     let load = (
         "Load the FUSE module, or start the container with --device /dev/fuse --cap-add SYS_ADMIN.",
@@ -118,7 +116,7 @@ pub(super) fn fuse() -> Finding {
 }
 
 /// Describes mounts without root, with the restrictions of the system at `root`. Ubuntu has both by default.
-pub(super) fn through_helper(root: &Path) -> String {
+fn through_helper(root: &Path) -> String {
     let read = |path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
     let mut text = "/dev/fuse is usable through fusermount3".to_owned();
     if read("sys/module/apparmor/parameters/enabled").trim() == "Y"
@@ -143,14 +141,14 @@ pub(super) fn disk(data: &Path) -> Vec<Finding> {
     let name = data.display();
     match receiver.recv_timeout(DISK_TIMEOUT) {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => vec![Problem::DataNotWritable.error(
+        Ok(Err(error)) => vec![Code::DataNotWritable.error(
             format!("cannot write in {name}: {error}"),
             (
                 "Name a writable directory on a disk with free space, and run as the node's user.",
                 "polyfs doctor --data DIR",
             ),
         )],
-        Err(_) => vec![Problem::SyncStalled.error(
+        Err(_) => vec![Code::SyncStalled.error(
             format!("the disk of {name} is stalled"),
             ("Look for I/O errors.", "dmesg --level=err,warn"),
         )],
@@ -160,7 +158,7 @@ pub(super) fn disk(data: &Path) -> Vec<Finding> {
 fn probe(data: &Path) -> io::Result<Vec<Finding>> {
     if let Err(error) = path_checks::check_data(data) {
         return Ok(vec![
-            Problem::DataInPolyfs.error(error.to_string(), OTHER_DISK),
+            Code::DataInPolyfs.error(error.to_string(), OTHER_DISK),
         ]);
     }
     let (name, real) = (data.display().to_string(), paths::real(data));
@@ -173,7 +171,7 @@ fn probe(data: &Path) -> io::Result<Vec<Finding>> {
         .blocks_available()
         .saturating_mul(space.fragment_size());
     if space.blocks() > 0 && free < FREE_BYTES_MIN {
-        found.push(Problem::LowFreeSpace.warning(
+        found.push(Code::LowFreeSpace.warning(
             format!("{name} has only {} free", bytes(free)),
             Remedy::MoveData("Free at least 1 GiB, or use a larger disk."),
         ));
@@ -204,51 +202,42 @@ fn median_sync(file: &File) -> io::Result<Duration> {
     Ok(times[times.len() / 2])
 }
 
-pub(super) fn slow_sync(name: &str, time: Duration) -> Option<Finding> {
-    let fix = (
-        "Move other load off that disk, or move the data to an SSD. To see its load:",
-        "iostat -xz 1",
-    );
-    let text = format!("the disk of {name} is slow or overloaded: a sync takes {time:.0?}");
-    (time > SYNC_MAX).then(|| Problem::SyncSlow.warning(text, fix))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problems::Severity;
 
-/// `name` is a node or a directory, and `relocate` moves its data.
-pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Remedy) -> Finding {
-    let (problem, place) = match flaw {
-        FilesystemFlaw::Volatile(kind) => {
-            return Problem::VolatileFilesystem.error(
-                format!("{name} is on {kind}, so a reboot erases its data"),
-                relocate,
-            );
+    #[test]
+    fn kernel_releases_are_compared_as_numbers() {
+        for (release, expected) in [
+            ("5.4.0-150-generic", Severity::Error),
+            ("5.10.0-28-amd64", Severity::Ok),
+            ("5.15.167.4-microsoft-standard-WSL2", Severity::Ok),
+            ("10.0.1+rpt", Severity::Ok),
+            ("", Severity::Skipped),
+        ] {
+            assert_eq!(kernel_release(release).severity, expected, "{release}");
         }
-        FilesystemFlaw::UnsafeOption(option) => {
-            let remount = (
-                "Remove the option from /etc/fstab, remount, and restart the node.",
-                "mount -o remount,barrier MOUNTPOINT",
-            );
-            return Problem::UnsafeMountOption.error(
-                format!("{name} is on a filesystem mounted with {option}, so a power cut can lose synced writes"),
-                if option == "nobarrier" { remount.into() } else { relocate },
-            );
+    }
+
+    #[test]
+    fn the_restrictions_of_mounts_without_root_are_named() {
+        let root = tempfile::tempdir().unwrap();
+        for (path, content, expected) in [
+            ("proc/sys/kernel/yama/ptrace_scope", "0\n", [false, false]),
+            (
+                "sys/module/apparmor/parameters/enabled",
+                "Y\n",
+                [false, false],
+            ),
+            ("etc/apparmor.d/fusermount3", "", [true, false]),
+            ("proc/sys/kernel/yama/ptrace_scope", "1\n", [true, true]),
+        ] {
+            let file = root.path().join(path);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, content).unwrap();
+            let text = through_helper(root.path());
+            assert_eq!(["AppArmor", "Yama"].map(|it| text.contains(it)), expected);
         }
-        FilesystemFlaw::Overlay => (
-            Problem::OverlayFilesystem,
-            "overlayfs, so its data is deleted with the container",
-        ),
-        FilesystemFlaw::Remote(kind) => {
-            let text =
-                format!("{name} is on {kind}, which is not a local disk and may not honour fsync");
-            return Problem::RemoteFilesystem.warning(text, relocate);
-        }
-        FilesystemFlaw::CopyOnWrite => (
-            Problem::CopyOnWrite,
-            "a copy-on-write filesystem, so a full disk can stop the node",
-        ),
-        FilesystemFlaw::NoFallocate => (
-            Problem::NoFallocate,
-            "a filesystem without full fallocate support, so files grow slowly or never shrink",
-        ),
-    };
-    problem.warning(format!("{name} is on {place}"), relocate)
+    }
 }

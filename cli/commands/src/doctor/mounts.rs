@@ -8,14 +8,14 @@ use std::time::Duration;
 use polyfs_schema::escape::quoted;
 use polyfs_supervisor::host_disks::resolve;
 
-use super::finding::{Check, Finding};
-use super::problem::Problem;
 use crate::advice::Remedy;
 use crate::machine::fstab::{self, Entry};
 use crate::mount::guard::BareDirectory;
 use crate::mount::mount_helper::FOREVER;
 use crate::mount::systemd_helper::generator::{self, TIMEOUT_OPTION};
 use crate::mount::systemd_helper::unit_name;
+use crate::problems::Finding;
+use crate::problems::code::{Check, Code};
 
 const AFTER_NETWORK: &str = "x-systemd.after=network-online.target";
 const AFTER_NODE: &str = "x-systemd.after=polyfs-node.service";
@@ -73,7 +73,7 @@ fn unsafe_line(entry: &Entry, all: &[Entry]) -> Option<Finding> {
         format!("Replace it with: {}", corrected(entry, all)),
         format!("sudoedit {path} && sudo systemctl daemon-reload"),
     );
-    (!risks.is_empty()).then(|| Problem::UnsafeFstab.warning(message, remedy))
+    (!risks.is_empty()).then(|| Code::UnsafeFstab.warning(message, remedy))
 }
 
 fn risks(entry: &Entry, all: &[Entry], has_drop_in: bool) -> Vec<&'static str> {
@@ -144,7 +144,7 @@ fn stranded_files(point: &Path) -> Option<Finding> {
         }
     };
     let advice = "While nothing is mounted there, move them aside, after chattr -i on the directory. Then mount, and copy in those that you need. To list them:";
-    Some(Problem::StrandedFiles.warning(
+    Some(Code::StrandedFiles.warning(
         format!("the mount point {name} has stranded files: they are only on this machine's disk, and prevent the next mount"),
         Remedy::Fixed(advice.into(), list),
     ))

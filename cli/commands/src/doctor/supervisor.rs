@@ -3,9 +3,9 @@
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::local_host::LocalHost;
 
-use super::finding::Finding;
-use super::problem::Problem;
 use crate::advice::Remedy;
+use crate::problems::Finding;
+use crate::problems::code::Code;
 
 pub(super) async fn check() -> Option<Finding> {
     let host = LocalHost::detect()?;
@@ -22,18 +22,20 @@ pub(super) async fn check() -> Option<Finding> {
 fn stopped(installation: &Installation) -> Finding {
     let text = "this host's node is stopped for maintenance";
     let remedy = Remedy::start_stopped_node(installation);
-    Problem::LocalNodeStopped.warning(text.into(), remedy)
+    Code::LocalNodeStopped.warning(text.into(), remedy)
 }
 
 fn failed(reason: &str, installation: &Installation) -> Finding {
     let remedy =
         Remedy::ReadLogs("Fix the cause; it is restarted by itself. Its log has the details:");
-    let finding = Problem::LocalNodeFailed.error(format!("on this host, {reason}"), remedy);
+    let finding = Code::LocalNodeFailed.error(format!("on this host, {reason}"), remedy);
     finding.on(Some(installation))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::advice::Advisor;
 
@@ -43,7 +45,8 @@ mod tests {
             dir: "/d".into(),
             namespace: "fs".into(),
         };
-        let json = failed("the node failed: no space", &installation).to_json(&Advisor::default());
+        let json =
+            json!(failed("the node failed: no space", &installation).problem(&Advisor::default()));
         assert_eq!(json["severity"], "error");
         assert_eq!(json["message"], "on this host, the node failed: no space");
         assert!(
@@ -52,7 +55,7 @@ mod tests {
                 .unwrap()
                 .starts_with("kubectl -n fs logs")
         );
-        let json = stopped(&installation).to_json(&Advisor::default());
+        let json = json!(stopped(&installation).problem(&Advisor::default()));
         assert_eq!(json["severity"], "warning");
         assert_eq!(json["command"], "sudo /d/polyfs kubernetes start");
     }

@@ -1,6 +1,6 @@
 //! The names, labels and values of all metrics. docs/reference/metrics.md lists them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
 use polyfs_master::tolerance::Tolerance;
@@ -16,6 +16,7 @@ use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;
+use crate::problems::Problem;
 use crate::status::backups::age_limit_seconds;
 
 const VOLUMES_MAX: usize = 1000;
@@ -174,6 +175,23 @@ pub(super) fn cluster(out: &mut Exposition, status: &ClusterStatus) {
             "The node's space for file data.",
             node.capacity_bytes as f64,
         );
+    }
+}
+
+pub(super) fn problems(out: &mut Exposition, problems: &[Problem]) {
+    let mut kinds = BTreeMap::<_, BTreeSet<_>>::new();
+    for it in problems {
+        let subjects = kinds.entry((it.code, it.severity.name())).or_default();
+        subjects.insert(it.subject.to_string());
+    }
+    for ((code, severity), subjects) in kinds {
+        out.with(&[("code", code), ("severity", severity)]);
+        let count = subjects.len() as f64;
+        out.gauge("cluster_problems", "The number of such problems.", count);
+        for subject in subjects.iter().take(VOLUMES_MAX) {
+            out.with(&[("code", code), ("severity", severity), ("subject", subject)]);
+            out.flag("cluster_problem_info", "1 for each problem.", true);
+        }
     }
 }
 

@@ -107,7 +107,7 @@ async fn assess(access: &ClusterAccess, flags: &Cluster) -> (Tolerance, Vec<Heal
     let (known, reasons) = look_with_reasons(access).await;
     let hosts = Hosts::fetch(access, &known).await;
     let assessment = tolerance::assess(access, (&known, &hosts), &flags.waypoint, Depth::Normal);
-    (assessment.await.tolerance, reasons)
+    (assessment.await.0.tolerance, reasons)
 }
 
 #[cfg(test)]

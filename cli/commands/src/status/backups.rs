@@ -4,23 +4,20 @@ use std::time::Duration;
 
 use polyfs_access::status::ClusterView;
 use polyfs_access::volume::backups;
-use polyfs_cli_support::format::{table, utc};
+use polyfs_cli_support::format::{span, table, utc};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::volume::backup::BackupInfo;
 use serde::Serialize;
 
-use crate::advice::{Advisor, Remedy};
 use crate::cluster::ClusterAccess;
 use crate::volume::VolumeRow;
 
 /// The status does not wait longer for a master that has just responded.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The most volumes without a backup that are named.
-const NAMED_MAX: usize = 10;
 
 /// A cluster's last backups; `None` if the master did not list them.
 #[derive(Default)]
-pub(crate) struct Backups(Option<Vec<BackupInfo>>);
+pub(crate) struct Backups(pub(crate) Option<Vec<BackupInfo>>);
 
 impl Backups {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
@@ -47,10 +44,8 @@ impl Backups {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(Default))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum BackupState {
-    #[cfg_attr(test, default)]
     Scheduled,
     Unscheduled,
     Overdue,
@@ -70,7 +65,6 @@ impl BackupState {
 
 /// An element of `backups` in `polyfs status --json`.
 #[derive(Clone, Serialize)]
-#[cfg_attr(test, derive(Default))]
 pub(crate) struct BackupRow {
     pub(crate) volume: String,
     pub(crate) target: String,
@@ -124,17 +118,10 @@ fn to_text(all: &[BackupInfo], volumes: &[VolumeRow]) -> String {
     let mut headers = vec!["volume", "backups on", "host", "state", "last backup"];
     headers.extend(all.iter().any(|it| claim(it).is_some()).then_some("claim"));
     let mut table = table(&headers);
-    let mut notes = String::new();
     for info in all {
-        let age = info.age_seconds.map_or_else(
-            || "none".into(),
-            |it| {
-                format!(
-                    "{} ago",
-                    humantime::format_duration(Duration::from_secs(it))
-                )
-            },
-        );
+        let age = info
+            .age_seconds
+            .map_or("none".into(), |it| span(it) + " ago");
         let cells: [&str; 5] = [
             &info.volume,
             &info.key.target,
@@ -145,72 +132,6 @@ fn to_text(all: &[BackupInfo], volumes: &[VolumeRow]) -> String {
         let mut row = Vec::from(cells.map(|cell| escaped(cell).to_string()));
         row.extend(claim(info));
         table.add_row(row);
-        if let Some(error) = &info.record.error {
-            notes += &format!("\nbackup of {}: {}", info.volume, escaped(error));
-        }
     }
-    if let Some(behind) = all
-        .iter()
-        .find(|it| matches!(state(it), BackupState::Failing | BackupState::Overdue))
-    {
-        let remedy = Remedy::RetryBackup(escaped(&behind.record.host).to_string());
-        notes.extend(
-            Advisor::local()
-                .hint(&remedy)
-                .map(|hint| format!("\n{hint}")),
-        );
-    }
-    let ready = volumes.iter().filter(|it| it.is_ready());
-    let names = ready.map(|it| it.name.as_str());
-    let mut without = Vec::from_iter(names.filter(|name| all.iter().all(|it| it.volume != *name)));
-    if without.len() > NAMED_MAX {
-        without.truncate(NAMED_MAX);
-        without.push("...");
-    }
-    if !without.is_empty() {
-        notes += &format!("\nvolumes without backups: {}", without.join(", "));
-    }
-    format!("\n\n{table}{notes}")
-}
-
-#[cfg(test)]
-mod tests {
-    use polyfs_schema::ids::VolumeId;
-    use polyfs_schema::schedule::Interval;
-    use polyfs_schema::volume::backup::{BackupKey, BackupRecord};
-
-    use super::*;
-
-    #[test]
-    fn a_scheduled_backup_is_overdue_after_two_periods() {
-        let shown = |age, interval: Option<u32>| {
-            let info = BackupInfo {
-                key: BackupKey {
-                    volume: VolumeId(2),
-                    target: "s3://bucket/".into(),
-                },
-                volume: "db".into(),
-                record: BackupRecord {
-                    interval: interval.map(Interval),
-                    ..BackupRecord::default()
-                },
-                age_seconds: Some(age),
-            };
-            let volumes = ["db", "web"].map(|name| VolumeRow {
-                name: name.into(),
-                state: "ready",
-                ..VolumeRow::default()
-            });
-            let backups = Backups(Some(vec![info]));
-            (serde_json::json!(backups.rows()), backups.to_text(&volumes))
-        };
-        assert_eq!(shown(7200, Some(3600)).0[0]["state"], "scheduled");
-        assert_eq!(shown(9_999_999, None).0[0]["state"], "unscheduled");
-        let text = shown(9000, Some(3600)).1;
-        assert!(
-            text.contains("overdue") && text.contains("2h 30m ago"),
-            "{text}"
-        );
-        assert!(text.ends_with("volumes without backups: web"), "{text}");
-    }
+    format!("\n\n{table}")
 }

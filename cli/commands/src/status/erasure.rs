@@ -11,7 +11,7 @@ use crate::cluster::ClusterAccess;
 
 /// `None` without a master, or if the cluster has never used erasure coding.
 #[derive(Default)]
-pub(crate) struct SealedBlocks(Option<ErasureStatus>);
+pub(crate) struct SealedBlocks(pub(crate) Option<ErasureStatus>);
 
 impl SealedBlocks {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
@@ -58,7 +58,7 @@ pub(crate) struct ErasureSummary {
     sealed_bytes: u64,
     stored_bytes: u64,
     degraded_blocks: u64,
-    pub(crate) lost_blocks: u64,
+    lost_blocks: u64,
     unreported_regions: u64,
     fault_tolerance: usize,
     block_tolerance: Option<usize>,

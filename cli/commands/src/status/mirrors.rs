@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use polyfs_access::mirrors;
 use polyfs_access::status::ClusterView;
-use polyfs_cli_support::format::table;
-use polyfs_cli_support::format::utc;
+use polyfs_cli_support::format::{span, table, utc};
 use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
 use polyfs_schema::escape::escaped;
 use serde::Serialize;
@@ -14,7 +13,7 @@ use crate::cluster::ClusterAccess;
 
 /// A cluster's mirrors; `None` if the master did not list them.
 #[derive(Default)]
-pub(crate) struct Mirrors(Option<Vec<MirrorInfo>>);
+pub(crate) struct Mirrors(pub(crate) Option<Vec<MirrorInfo>>);
 
 impl Mirrors {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
@@ -38,10 +37,8 @@ impl Mirrors {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(Default))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum MirrorState {
-    #[cfg_attr(test, default)]
     Running,
     Failing,
     Unreachable,
@@ -61,7 +58,6 @@ impl MirrorState {
 
 /// An element of `mirrors` in `polyfs status --json`.
 #[derive(Clone, Serialize)]
-#[cfg_attr(test, derive(Default))]
 pub(crate) struct MirrorRow {
     pub(crate) volume: String,
     pub(crate) target: String,
@@ -125,7 +121,7 @@ fn to_text(all: &[MirrorInfo]) -> String {
         let lag = match info.lag_ms.map(Duration::from_millis) {
             None => "first copy incomplete".to_owned(),
             Some(lag) if lag.as_secs() < 60 => format!("{:.1}s", lag.as_secs_f64()),
-            Some(lag) => humantime::format_duration(Duration::from_secs(lag.as_secs())).to_string(),
+            Some(lag) => span(lag.as_secs()),
         };
         let cells: [&str; 6] = [
             &info.key.volume,
@@ -136,10 +132,8 @@ fn to_text(all: &[MirrorInfo]) -> String {
             &lag,
         ];
         table.add_row(cells.map(|cell| escaped(cell).to_string()));
-        let skipped = (report.skipped > 0)
-            .then(|| format!("{} skipped; --dry-run lists the paths", report.skipped));
-        for note in report.error.iter().chain(&skipped) {
-            notes += &format!("\nmirror {}: {}", escaped(target), escaped(note));
+        if let (skipped @ 1.., target) = (report.skipped, escaped(target)) {
+            notes += &format!("\nmirror {target}: {skipped} skipped; --dry-run lists the paths");
         }
     }
     format!("\n\n{table}{notes}")

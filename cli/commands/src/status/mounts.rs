@@ -10,12 +10,12 @@ use serde::Serialize;
 
 use crate::cluster::ClusterAccess;
 
-/// The most problems, and the most losses, that the text lists.
+/// The most problems that the text lists.
 const LISTED_MAX: usize = 12;
 
 /// What the master knows of all mounts; `None` if it did not respond.
 #[derive(Default)]
-pub(crate) struct Mounts(Option<MountHealth>);
+pub(crate) struct Mounts(pub(crate) Option<MountHealth>);
 
 /// An element of `mount_problems` in `polyfs status --json`.
 #[derive(Clone, Serialize)]
@@ -79,18 +79,9 @@ impl Mounts {
         Some(rows)
     }
 
-    /// Empty unless a mount has a problem or has lost writes.
+    /// Empty unless a mount has a problem.
     pub(crate) fn to_text(&self) -> String {
-        let mut text = problems_text(&self.problems().unwrap_or_default());
-        for loss in self.losses().iter().flatten().take(LISTED_MAX) {
-            text += &format!(
-                "\nwarning: buffered writes to volume {} were lost {} min ago at {}; the mount's log names the files",
-                escaped(&loss.mount.volume),
-                loss.age_seconds / 60,
-                location(&loss.mount)
-            );
-        }
-        text
+        problems_text(&self.problems().unwrap_or_default())
     }
 }
 
@@ -117,7 +108,7 @@ fn problems_text(rows: &[ProblemRow]) -> String {
     format!("\n\nproblems of mounts: {}\n\n{table}\n", rows.len())
 }
 
-fn location(mount: &MountName) -> String {
+pub(crate) fn location(mount: &MountName) -> String {
     let text = match mount.mountpoint.is_empty() {
         true => mount.host.clone(),
         false => format!("{}:{}", mount.host, mount.mountpoint),
@@ -159,7 +150,7 @@ pub(crate) mod tests {
         assert_eq!(json!(mounts.problems())[0], expected);
         assert_eq!(json!(mounts.losses())[0]["age_seconds"], 130);
         let text = mounts.to_text();
-        for part in ["link n2", "12 s", r"db were lost 2 min ago at a:/m\x1b"] {
+        for part in ["link n2", "12 s", r"a:/m\x1b"] {
             assert!(text.contains(part), "{text}");
         }
     }

@@ -1,4 +1,4 @@
-//! The pairs that reach each other only through a relay, for status and doctor.
+//! The pairs that reach each other only through a relay, in `polyfs status --json`.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,6 @@ use polyfs_master::tolerance::{RelayedPair, Tolerance};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::relay::Endpoint;
 use serde::Serialize;
-
-/// The code of the warnings.
-pub(crate) const CODE: &str = "link_relayed";
-/// The most pairs that get a warning of their own.
-const NAMED_MAX: usize = 8;
 
 /// An element of the JSON key `relayed`. It has either `peer` or `client`.
 #[derive(Clone, Serialize)]
@@ -37,22 +32,4 @@ pub(super) fn rows(tolerance: &Tolerance) -> Vec<RelayedRow> {
         }
     };
     tolerance.relayed().iter().map(row).collect()
-}
-
-pub(crate) fn warnings(tolerance: &Tolerance) -> Vec<String> {
-    let warning = |pair: &RelayedPair| {
-        let (node, peer, relay) = (pair.node, &pair.peer, pair.relay);
-        let sole = match pair.relays.len() {
-            1 => ", and no other node is connected to both",
-            _ => "",
-        };
-        format!("{node} and {peer} have no working direct link; {relay} relays their traffic{sole}")
-    };
-    let pairs = tolerance.relayed();
-    let more = (pairs.len() > NAMED_MAX).then(|| {
-        let count = pairs.len() - NAMED_MAX;
-        format!("{count} more links are relayed; `polyfs status --json` lists them")
-    });
-    let named = pairs.iter().take(NAMED_MAX).map(warning);
-    named.chain(more).collect()
 }

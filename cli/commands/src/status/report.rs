@@ -1,85 +1,210 @@
-//! The structure of `polyfs status --json`, which `doctor` and the console also read. Field names are JSON keys.
+//! The structure of `polyfs status --json`, which the console also reads. Field names are JSON keys.
 
-use polyfs_access::status::Headless;
+use polyfs_access::status::{ClusterView, Headless};
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Why;
 use polyfs_master::status::{LevelStatus, MoveLine, NodeLine, NodeState, RegionCounts};
+use polyfs_net::find::FindError;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::Level;
-use polyfs_schema::placement::Tags;
+use polyfs_schema::messages::HealthReason;
+use polyfs_schema::placement::{ENCRYPTED, Tags};
 use serde::{Serialize, Serializer};
 
-use super::relays::RelayedRow;
-use crate::cluster::hosts::HostProblemRow;
+use super::facts::Facts;
+use super::relays::{self, RelayedRow};
+use crate::advice::Remedy;
 use crate::cluster::tolerance::ToleranceReport;
+use crate::problems::{self, Problem};
 use crate::secure::SecuritySummary;
 use crate::status::backups::BackupRow;
 use crate::status::erasure::ErasureSummary;
 use crate::status::mirrors::MirrorRow;
 use crate::status::mounts::{LossRow, ProblemRow};
 use crate::terminal::outcome::health_name;
-use crate::volume::VolumeRow;
-use crate::volume::recreated::Recreated;
-use crate::volume::snapshot_limit::LimitWarning;
 use crate::volume::space::SpaceSummary;
+use crate::volume::{Listing, VolumeRow};
 
 /// A value that could not be fetched is `None`.
 #[derive(Clone, Serialize)]
 pub(crate) struct StatusReport {
-    pub(super) cluster_id: Option<String>,
+    cluster_id: Option<String>,
     #[serde(serialize_with = "serialize_health")]
     pub(crate) health: Verdict,
+    pub(crate) problems: Vec<Problem>,
     /// `codes` and `hints` have an element for each of these reasons.
-    pub(super) why: Vec<String>,
-    pub(super) codes: Vec<&'static str>,
-    pub(super) hints: Vec<Option<String>>,
-    pub(super) master: Option<NodeId>,
-    pub(super) feature_level: Option<LevelSummary>,
+    why: Vec<String>,
+    codes: Vec<&'static str>,
+    hints: Vec<Option<String>>,
+    master: Option<NodeId>,
+    feature_level: Option<LevelSummary>,
     #[serde(rename = "mrg")]
-    pub(super) master_group: MasterGroup,
-    pub(crate) nodes: Vec<NodeRow>,
-    pub(super) moves: Vec<MoveRow>,
-    pub(super) regions: RegionCounts,
-    pub(super) tolerance: ToleranceReport,
+    master_group: MasterGroup,
+    nodes: Vec<NodeRow>,
+    moves: Vec<MoveRow>,
+    regions: RegionCounts,
+    tolerance: ToleranceReport,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) relayed: Vec<RelayedRow>,
+    relayed: Vec<RelayedRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) erasure: Option<ErasureSummary>,
-    pub(crate) security: SecuritySummary,
-    pub(super) warnings: Vec<String>,
-    pub(super) warning_codes: Vec<&'static str>,
-    pub(super) host_problems: Vec<HostProblemRow>,
-    pub(super) mount_problems: Option<Vec<ProblemRow>>,
-    pub(super) write_losses: Option<Vec<LossRow>>,
-    pub(crate) volumes: Option<Vec<VolumeRow>>,
-    pub(super) space: Option<SpaceSummary>,
-    /// The JSON has them in `warnings`.
-    #[serde(skip)]
-    pub(crate) limit_warnings: Vec<LimitWarning>,
-    /// The JSON has them in `warnings`.
-    #[serde(skip)]
-    pub(crate) recreated: Vec<Recreated>,
-    pub(crate) mirrors: Option<Vec<MirrorRow>>,
-    pub(crate) backups: Option<Vec<BackupRow>>,
+    erasure: Option<ErasureSummary>,
+    security: SecuritySummary,
+    /// The problems that are not among the reasons.
+    warnings: Vec<String>,
+    warning_codes: Vec<&'static str>,
+    host_problems: Vec<HostProblemRow>,
+    mount_problems: Option<Vec<ProblemRow>>,
+    write_losses: Option<Vec<LossRow>>,
+    volumes: Option<Vec<VolumeRow>>,
+    space: Option<SpaceSummary>,
+    mirrors: Option<Vec<MirrorRow>>,
+    backups: Option<Vec<BackupRow>>,
+}
+
+impl StatusReport {
+    pub(crate) fn new(facts: &Facts) -> Self {
+        let (status, listing, advisor) =
+            (facts.master(), facts.volumes.as_ref(), &facts.hosts.advisor);
+        let (cluster, regions) = match &facts.known {
+            ClusterView::Cluster(it) => (it.cluster_id, it.regions),
+            ClusterView::Headless(left) => {
+                let unavailable = left.unled.len();
+                (
+                    left.cluster,
+                    RegionCounts {
+                        unavailable,
+                        ..RegionCounts::default()
+                    },
+                )
+            }
+        };
+        // A reason's own text names the commands of a native installation.
+        let reasons = match &facts.error {
+            None | Some(FindError::NoMember { .. }) => Vec::from_iter(
+                (facts.reasons.iter()).map(|it| (it.released_text(), it.code(), remedy(it))),
+            ),
+            Some(error) => vec![(
+                advisor.describe(error),
+                "cluster_not_found",
+                Remedy::of_search(error),
+            )],
+        };
+        let hint = |(why, code, remedy): (_, _, Option<_>)| {
+            (why, code, remedy.and_then(|it| advisor.hint(&it)))
+        };
+        let (why, codes, hints): (_, Vec<_>, _) = reasons.into_iter().map(hint).collect();
+        let problems = problems::list(facts);
+        let others = problems.iter().filter(|it| !codes.contains(&it.code));
+        let (warnings, warning_codes) = others.map(|it| (it.released.clone(), it.code)).unzip();
+        let mut volumes = listing.map(Listing::rows);
+        for row in volumes.iter_mut().flatten() {
+            row.placement = facts.placement.row(row.id);
+        }
+        Self {
+            cluster_id: (cluster != Default::default()).then(|| cluster.to_string()),
+            health: status.map_or(Verdict::Unavailable, |it| it.health),
+            why,
+            codes,
+            hints,
+            master: status.map(|it| it.master),
+            feature_level: status.map(|it| LevelSummary::new(&it.level)),
+            master_group: MasterGroup {
+                members: status.map_or_else(Vec::new, |it| it.mrg.members.clone()),
+                leader: status.map(|it| it.mrg.leader),
+            },
+            nodes: NodeRow::all(facts),
+            moves: status.map_or_else(Vec::new, |it| it.moves.iter().map(MoveRow::new).collect()),
+            regions,
+            tolerance: ToleranceReport::new(&facts.tolerance),
+            relayed: relays::rows(&facts.tolerance),
+            erasure: facts.blocks.summary(),
+            security: facts.security.summary(),
+            warnings,
+            warning_codes,
+            host_problems: problems.iter().flat_map(HostProblemRow::all).collect(),
+            problems,
+            mount_problems: facts.mounts.problems(),
+            write_losses: facts.mounts.losses(),
+            volumes,
+            space: listing.and_then(Listing::space),
+            mirrors: facts.mirrors.rows(),
+            backups: facts.backups.rows(),
+        }
+    }
+
+    /// Takes what is unknown now from an earlier report.
+    pub(super) fn fill_from(&mut self, earlier: &Self) {
+        for node in &mut self.nodes {
+            match earlier.nodes.iter().find(|it| it.id == node.id) {
+                Some(old) if self.master.is_none() => {
+                    let (state, address) = (node.state, node.address.clone());
+                    *node = NodeRow {
+                        state,
+                        address,
+                        ..old.clone()
+                    };
+                }
+                // A new master knows nothing of a node that is down.
+                Some(old) if node.version.is_empty() && node.used_bytes == 0 => {
+                    (node.used_bytes, node.capacity_bytes) = (old.used_bytes, old.capacity_bytes);
+                }
+                _ => {}
+            }
+        }
+        self.space = self.space.or(earlier.space);
+        self.volumes = self.volumes.take().or_else(|| earlier.volumes.clone());
+        self.mirrors = self.mirrors.take().or_else(|| earlier.mirrors.clone());
+        self.backups = self.backups.take().or_else(|| earlier.backups.clone());
+    }
+}
+
+const fn remedy(reason: &HealthReason) -> Option<Remedy> {
+    Some(match reason {
+        HealthReason::NodesUnreachable { .. } => Remedy::StartNodes,
+        HealthReason::RecoveryHint => Remedy::Recover,
+        HealthReason::ReplicasDiverged { .. } => Remedy::StopRestoredNode,
+        HealthReason::ReplicasSetAside { .. } => Remedy::SalvageSetAside,
+        _ => return None,
+    })
+}
+
+/// A problem that an agent has reported, on one host.
+#[derive(Clone, Serialize)]
+struct HostProblemRow {
+    code: &'static str,
+    host: String,
+    volume: Option<String>,
+    command: String,
+}
+
+impl HostProblemRow {
+    fn all(problem: &Problem) -> impl Iterator<Item = Self> {
+        problem.subject.host.iter().map(|host| Self {
+            code: problem.code,
+            host: host.clone(),
+            volume: problem.subject.volume.clone(),
+            command: problem.command.clone(),
+        })
+    }
 }
 
 #[derive(Clone, Serialize)]
-pub(super) struct MasterGroup {
-    pub(super) members: Vec<NodeId>,
-    pub(super) leader: Option<NodeId>,
+struct MasterGroup {
+    members: Vec<NodeId>,
+    leader: Option<NodeId>,
 }
 
 #[derive(Clone, Default, Serialize)]
-pub(crate) struct NodeRow {
+struct NodeRow {
     /// `None` if only the waypoints know the address.
-    pub(crate) id: Option<NodeId>,
+    id: Option<NodeId>,
     address: String,
-    pub(super) host: Option<String>,
-    pub(super) installation: Option<&'static str>,
+    host: Option<String>,
+    installation: Option<&'static str>,
     zone: String,
-    pub(super) tags: Option<Tags>,
-    pub(crate) copy_only: Option<bool>,
-    pub(crate) encrypted: Option<bool>,
+    tags: Option<Tags>,
+    copy_only: Option<bool>,
+    encrypted: Option<bool>,
     state: &'static str,
     version: String,
     used_bytes: u64,
@@ -87,52 +212,40 @@ pub(crate) struct NodeRow {
     replicas: usize,
     leaders: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) shards: Option<u64>,
+    shards: Option<u64>,
 }
 
 impl NodeRow {
-    pub(super) fn new(line: &NodeLine) -> Self {
-        Self {
-            id: Some(line.id),
-            address: line.address.clone(),
-            host: None,
-            installation: None,
-            tags: None,
-            copy_only: None,
-            encrypted: None,
+    fn all(facts: &Facts) -> Vec<Self> {
+        let row = |id: Option<NodeId>, state, address: &str| {
+            let tags = id.and_then(|id| facts.placement.tags(id));
+            Self {
+                id,
+                address: address.into(),
+                state: state_name(state),
+                host: id.and_then(|id| facts.hosts.name(id)).map(Into::into),
+                installation: id.and_then(|id| facts.hosts.installation_name(id)),
+                encrypted: tags.as_ref().map(|it| it.contains(ENCRYPTED)),
+                tags,
+                copy_only: id.and_then(|id| facts.placement.is_copy_only(id)),
+                shards: id.and_then(|id| facts.blocks.shards_on(id)),
+                ..Self::default()
+            }
+        };
+        let measured = |line: &NodeLine| Self {
             zone: line.zone.clone(),
-            state: state_name(line.state),
             version: line.version.clone(),
             used_bytes: line.used_bytes,
             capacity_bytes: line.capacity_bytes,
             replicas: line.replicas,
             leaders: line.leaders,
-            shards: None,
-        }
-    }
-
-    pub(super) fn without_master(left: &Headless) -> Vec<Self> {
-        let rows = members(left).map(|(id, state, address)| Self {
-            id,
-            address: address.into(),
-            state: state_name(state),
-            ..Self::default()
-        });
-        rows.collect()
-    }
-
-    /// Takes the fields that only the master knows from an earlier row of this node.
-    pub(crate) fn fill_from(&mut self, earlier: &Self) {
-        self.zone.clone_from(&earlier.zone);
-        self.tags.clone_from(&earlier.tags);
-        self.copy_only = earlier.copy_only;
-        self.encrypted = earlier.encrypted;
-        self.version.clone_from(&earlier.version);
-        self.used_bytes = earlier.used_bytes;
-        self.capacity_bytes = earlier.capacity_bytes;
-        self.replicas = earlier.replicas;
-        if self.host.is_none() {
-            self.host.clone_from(&earlier.host);
+            ..row(Some(line.id), line.state, &line.address)
+        };
+        match &facts.known {
+            ClusterView::Cluster(status) => status.nodes.iter().map(measured).collect(),
+            ClusterView::Headless(left) => members(left)
+                .map(|(id, state, at)| row(id, state, at))
+                .collect(),
         }
     }
 }
@@ -157,7 +270,7 @@ impl LevelSummary {
 }
 
 #[derive(Clone, Serialize)]
-pub(super) struct MoveRow {
+struct MoveRow {
     group: GroupId,
     from: Option<NodeId>,
     to: NodeId,
@@ -167,7 +280,7 @@ pub(super) struct MoveRow {
 }
 
 impl MoveRow {
-    pub(super) const fn new(line: &MoveLine) -> Self {
+    const fn new(line: &MoveLine) -> Self {
         Self {
             group: line.group,
             from: line.from,

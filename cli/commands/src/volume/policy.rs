@@ -128,7 +128,10 @@ impl PlacementRow {
 
 /// The master's view of tags and pools, and its list of copy-only nodes, unless it is unreachable.
 #[derive(Default)]
-pub(crate) struct Placement(Option<PlacementStatus>, Option<Vec<NodeId>>);
+pub(crate) struct Placement(
+    pub(crate) Option<PlacementStatus>,
+    pub(crate) Option<Vec<NodeId>>,
+);
 
 impl Placement {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {

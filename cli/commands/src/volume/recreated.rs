@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use polyfs_cli_support::format::{bytes, utc};
-use polyfs_schema::escape::escaped;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::VolumeInfo;
 
-use crate::advice::{Advisor, Remedy};
+use crate::advice::Remedy;
 
 /// A name whose earlier data can still be restored.
 #[derive(Clone)]
@@ -21,8 +20,6 @@ pub(crate) struct Recreated {
 }
 
 impl Recreated {
-    pub(crate) const CODE: &str = "recreated_volume";
-
     /// One for each name. `volumes` are in the order of their IDs.
     pub(crate) fn find(volumes: &[VolumeInfo]) -> Vec<Self> {
         let live = volumes.iter().filter(|it| it.is_live());
@@ -65,14 +62,8 @@ impl Recreated {
         )
     }
 
-    /// The lines of `polyfs status`, each after a newline.
-    pub(crate) fn to_text(&self, advisor: &Advisor) -> String {
-        let (advice, command) = advisor.fix(&self.remedy(), None);
-        format!(
-            "\nwarning: {self}\n  {}\n  $ {}",
-            escaped(&advice),
-            escaped(&command)
-        )
+    pub(crate) fn name(&self) -> &str {
+        &self.removed.record.name
     }
 }
 

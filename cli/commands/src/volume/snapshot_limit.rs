@@ -8,6 +8,8 @@ use polyfs_command_line::volume_options::Limit;
 use polyfs_schema::volume::space::VolumeSpace;
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 
+use super::status::doubled_size;
+use crate::advice::{Remedy, shell_word};
 use crate::cluster::ClusterAccess;
 
 /// Refuses a limit before the volume is created. A repeated command may add a missing one.
@@ -46,14 +48,12 @@ pub(crate) async fn set(
 #[derive(Clone)]
 pub(crate) struct LimitWarning {
     pub(crate) volume: String,
-    pub(crate) used: u64,
-    pub(crate) limit: u64,
+    used: u64,
+    limit: u64,
     has_trimmed: bool,
 }
 
 impl LimitWarning {
-    pub(crate) const CODE: &str = "snapshot_limit";
-
     pub(crate) fn of(volume: &str, space: &VolumeSpace) -> Option<Self> {
         let (used, limit) = (space.snapshot_bytes, space.snapshot_limit?);
         (space.has_trimmed || used >= limit - limit / 10).then(|| Self {
@@ -64,11 +64,15 @@ impl LimitWarning {
         })
     }
 
-    /// With the fix.
-    pub(crate) fn to_line(&self) -> String {
-        let volume = &self.volume;
-        format!(
-            "warning: {self}; remove snapshots, or raise it with `polyfs volume set {volume} --snapshot-limit SIZE`"
+    pub(crate) fn remedy(&self) -> Remedy {
+        let (volume, limit) = (
+            shell_word(&self.volume, "VOLUME"),
+            doubled_size(self.limit, self.used),
+        );
+        let command = format!("polyfs volume set {volume} --snapshot-limit {limit}");
+        Remedy::Fixed(
+            "Remove snapshots, keep fewer, or raise the limit.".into(),
+            command,
         )
     }
 }

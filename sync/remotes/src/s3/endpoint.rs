@@ -6,10 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use url::{Host, Url};
+use url::Url;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::http;
 
 /// Where a request names its bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,18 +55,10 @@ impl Endpoint {
         };
         #[cfg(test)]
         ensure!(
-            endpoint.is_loopback(),
+            http::is_loopback(&endpoint.url),
             "tests need an S3 endpoint on loopback"
         );
         Ok(endpoint)
-    }
-
-    fn is_loopback(&self) -> bool {
-        self.url.host().is_some_and(|host| match host {
-            Host::Domain(name) => name == "localhost" || name.ends_with(".localhost"),
-            Host::Ipv4(address) => address.is_loopback(),
-            Host::Ipv6(address) => address.is_loopback(),
-        })
     }
 
     /// The bucket's possible URLs, without a final slash, in the order in which to try them.
@@ -103,27 +94,13 @@ impl Endpoint {
 
     /// A client that waits up to `timeout` for a response, and for each piece of its body.
     pub(super) fn http_client(&self, timeout: Duration) -> reqwest::Result<reqwest::Client> {
-        // This fails only if a provider is already installed.
-        #[expect(deprecated, reason = "ring is the only provider in this build")]
-        let provider = rustls::crypto::ring::default_provider();
-        drop(provider.install_default());
-        let mut builder = reqwest::Client::builder()
-            .user_agent(concat!("polyfs/", env!("CARGO_PKG_VERSION")))
-            .http1_only()
-            .dns_resolver(Resolver)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(timeout);
-        builder = match self.url.scheme() {
-            "http" => builder.tls_certs_only([]),
-            _ => builder.https_only(true),
-        };
-        if self.is_loopback() {
-            // A proxy cannot reach this machine's loopback, and not every resolver knows the names below `localhost`.
+        let mut builder = http::client_builder(&self.url).read_timeout(timeout);
+        if http::is_loopback(&self.url) {
+            // Not every resolver knows the names below `localhost`.
             let addresses: [SocketAddr; 2] = [
                 (Ipv4Addr::LOCALHOST, 0).into(),
                 (Ipv6Addr::LOCALHOST, 0).into(),
             ];
-            builder = builder.no_proxy();
             if let Some(domain) = self.url.domain() {
                 builder =
                     builder.resolve_to_addrs(&format!("{}.{domain}", self.bucket), &addresses);
@@ -133,18 +110,5 @@ impl Endpoint {
             }
         }
         builder.build()
-    }
-}
-
-/// The default resolver panics if it cannot start a thread.
-struct Resolver;
-
-impl Resolve for Resolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let address = format!("{}:0", name.as_str());
-        Box::pin(async move {
-            let found: Addrs = Box::new(polyfs_threads::lookup_host(&address).await?);
-            Ok(found)
-        })
     }
 }
