@@ -1,20 +1,24 @@
 // The parts of the node's JSON that the page uses. Only the type checker reads this file.
+// The browser test checks real responses against it.
 
 /** /api/status */
 export interface Status {
   cluster_id: string;
   health: "ok" | "degraded" | "unavailable";
   headline: string;
-  /** No master responds, so zones, fill and events are the last known. */
+  /** No master responds, so the nodes' details, the space, volumes, mirrors, backups and events are the last known. */
   stale: boolean;
+  /** When the master last listed the volumes. */
+  known_at: string | null;
   master: number | null;
   tolerance: { summary: string; machines: FailureDomain[]; zones: FailureDomain[] };
-  problems: { severity: "error" | "warning"; message: string; fix: string; command: string }[];
+  /** Errors first. */
+  problems: Problem[];
   /** Absent unless a volume has had erasure coding. */
   erasure?: { sealed_bytes: number; stored_bytes: number };
   nodes: StorageNode[];
   volumes: Volume[] | null;
-  /** Null without a master, and below feature level 9. */
+  /** Null until a master has responded. */
   space: {
     used_bytes: number;
     file_bytes: number;
@@ -25,9 +29,28 @@ export interface Status {
     unmeasured_regions: number;
   } | null;
   mirrors: { volume: string; target: string; state: string; lag_seconds: number | null }[] | null;
-  backups: { volume: string; target: string; state: string; age_seconds: number | null; error: string | null }[] | null;
+  backups: Backup[] | null;
   moves: { group: number; from: number | null; to: number; why: string; bytes_left: number; seconds_left: number }[];
   events: { time: string; what: string; why: string; more: number }[];
+}
+
+export interface Problem {
+  code: string;
+  severity: "error" | "warning";
+  subject: string;
+  message: string;
+  fix: string;
+  command: string;
+  /** The command has no placeholder. */
+  runnable: boolean;
+}
+
+export interface Backup {
+  volume: string;
+  target: string;
+  state: "scheduled" | "unscheduled" | "overdue" | "failing";
+  age_seconds: number | null;
+  error: string | null;
 }
 
 export interface FailureDomain {
@@ -61,7 +84,8 @@ export interface Volume {
   used_files: number;
   snapshot_bytes: number | null;
   snapshot_limit: number | null;
-  mounts: number;
+  /** The address of each mount's machine. */
+  mounts: string[];
   policy: { replicas: number | "all" | "default"; disks: string | null; local: boolean } | null;
   placement?: { health: Status["health"] };
 }

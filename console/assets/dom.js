@@ -24,7 +24,7 @@ export function h(selector, children, attributes = {}) {
 }
 
 /**
- * Makes `current` look like `wanted`, and keeps the focus, the selection and open disclosures.
+ * Makes `current` look like `wanted`, and keeps the focus and the selection.
  * @param {ChildNode} current
  * @param {ChildNode} wanted
  */
@@ -35,7 +35,7 @@ export function update(current, wanted) {
     return;
   }
   for (const name of current.getAttributeNames()) {
-    if (name !== "open" && !wanted.hasAttribute(name)) current.removeAttribute(name);
+    if (!wanted.hasAttribute(name)) current.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) current.setAttribute(name, value);
   const [old, fresh] = [[...current.childNodes], [...wanted.childNodes]];

@@ -10,10 +10,12 @@ export const count = (value) => Math.round(value).toLocaleString("en");
 /** @param {number} value @param {string} noun */
 export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 
-/** @param {number} value */
+/** Cuts to three digits or to a whole number, as the commands do. @param {number} value */
 export function bytes(value) {
   const power = value < 1 ? 0 : Math.floor(Math.log2(value) / 10);
-  return `${THREE_DIGITS.format(Math.round(value) / 1024 ** power)} ${BYTE_UNITS[power]}`;
+  const scaled = Math.floor(value) / 1024 ** power;
+  const steps = scaled < 10 ? 100 : scaled < 100 ? 10 : 1;
+  return `${Math.floor(scaled * steps) / steps} ${BYTE_UNITS[power]}`;
 }
 
 /** @param {number} value */
@@ -24,8 +26,9 @@ export const rate = (value) => `${THREE_DIGITS.format(value)}/s`;
 
 /** @param {number} seconds */
 export function duration(seconds) {
-  if (seconds >= 7200) return `${count(seconds / 3600)} h`;
-  if (seconds >= 120) return `${count(seconds / 60)} min`;
+  if (seconds >= 172800) return `${Math.floor(seconds / 86400)} days`;
+  if (seconds >= 7200) return `${Math.floor(seconds / 3600)} h`;
+  if (seconds >= 120) return `${Math.floor(seconds / 60)} min`;
   return seconds >= 1 ? `${THREE_DIGITS.format(seconds)} s` : `${THREE_DIGITS.format(seconds * 1000)} ms`;
 }
 

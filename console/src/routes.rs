@@ -37,6 +37,8 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/format.js", SCRIPT, include_str!("../assets/format.js")),
     ("/main.js", SCRIPT, include_str!("../assets/main.js")),
     ("/views.js", SCRIPT, include_str!("../assets/views.js")),
+    ("/volumes.js", SCRIPT, include_str!("../assets/volumes.js")),
+    ("/widgets.js", SCRIPT, include_str!("../assets/widgets.js")),
 ];
 
 const API: [(&str, Resource); 3] = [

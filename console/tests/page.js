@@ -18,7 +18,7 @@ export const browser = await chromium.launch({
     "--no-proxy-server",
   ],
 });
-export const page = await browser.newPage();
+export const page = await browser.newPage({ ignoreHTTPSErrors: true });
 page.setDefaultTimeout(TIMEOUT_MS);
 
 /** @type {string[]} */
@@ -29,7 +29,7 @@ page.on("console", (message) => {
   if (message.type() === "error" && !message.location().url.includes("/api/")) errors.push(message.text());
 });
 
-/** @param {string} name */
+/** @param {string | RegExp} name */
 export const heading = (name) => page.getByRole("heading", { name, level: 1 }).waitFor();
 
 /** Waits until a section shows each text. @param {string} name @param {(string | RegExp)[]} texts */

@@ -9,10 +9,12 @@ use super::{Context, Measurement, Requires, TestCase};
 
 pub(crate) const CONSOLE: TestCase = TestCase {
     id: "console",
-    title: "the console needs a login, explains a killed node and a lost quorum, and shows names as text",
+    title: "status, doctor, the console, the metrics and a webhook show the same problems, also in outages",
     requires: Requires::Mount,
-    packages: &["chromium", "fuse3", "python3"],
-    limit: Duration::from_secs(480),
+    packages: &[
+        "chromium", "faketime", "fuse3", "iproute2", "nftables", "openssl", "python3",
+    ],
+    limit: Duration::from_secs(630),
     run,
 };
 
@@ -22,9 +24,9 @@ fn run(context: &Context) -> Result<Measurement> {
     let arguments = [&script, &context.binary, &chromium];
     let output = context.bash(
         "console",
-        r#"node "$@""#,
+        r#"unshare --net --mount sh -c 'ip link set lo up && exec node "$@"' sh "$@""#,
         &arguments,
-        Duration::from_secs(450),
+        Duration::from_secs(600),
     )?;
     Ok(Measurement::count(
         output.matches("passed: ").count(),
