@@ -1,5 +1,6 @@
 //! The snapshot commands. Each retries through a failover and is safe to cancel.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_master::operator::{Answer, Request};
@@ -8,8 +9,10 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::planted;
 use polyfs_schema::snapshot::{
-    Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra,
+    GroupError, GroupResult, Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply,
+    SnapshotRequest, VolumeEra,
 };
 use polyfs_schema::volume::check_name;
 
@@ -95,16 +98,64 @@ async fn await_snapshot<R: Runtime>(
     access: &Access<R>,
     create: SnapshotRequest,
 ) -> Result<SnapshotInfo, SnapshotError> {
+    match await_reply(access, create).await? {
+        SnapshotReply::Snapshot(result) => result,
+        _ => Err(SnapshotError::Unavailable),
+    }
+}
+
+async fn await_reply<R: Runtime>(
+    access: &Access<R>,
+    create: SnapshotRequest,
+) -> Result<SnapshotReply, SnapshotError> {
     // It may have to wait for another snapshot of the volume.
     let deadline = access.runtime().now().mono + CUT_TIMEOUT * 2 + TIMEOUT;
     while access.runtime().now().mono < deadline {
         match request(access, create.clone()).await? {
-            SnapshotReply::Snapshot(result) => return result,
             SnapshotReply::Pending => {}
-            _ => break,
+            reply => return Ok(reply),
         }
     }
     Err(SnapshotError::Unavailable)
+}
+
+/// Whether the cluster is known to support [`create_group`] for several volumes.
+pub fn has_groups<R: Runtime>(access: &Access<R>) -> bool {
+    access.links().gate().level() >= Some(Level::SNAPSHOT_GROUPS)
+}
+
+/// Takes a snapshot of each volume under the given name, all at one instant. They share their time and their nonce, and are
+/// returned in the order of their volumes' IDs.
+///
+/// # Errors
+/// As [`create`]; no snapshot is then taken, unless the cluster was unavailable. Several volumes need [`has_groups`].
+pub async fn create_group<R: Runtime>(
+    access: &Access<R>,
+    names: BTreeMap<VolumeId, String>,
+) -> GroupResult {
+    let nonce = access.runtime().random();
+    let all = Vec::from_iter(names.into_iter().map(|(volume, name)| NewSnapshot {
+        volume,
+        name,
+        nonce,
+        is_temporary: false,
+    }));
+    let failed = |error| GroupError::of(&all, error);
+    if all.len() == 1 || planted!("group_taken_one_by_one") {
+        let mut taken = Vec::new();
+        for new in &all {
+            taken.push(take(access, new.clone()).await.map_err(failed)?);
+        }
+        return Ok(taken);
+    }
+    let reply = match has_groups(access) {
+        true => await_reply(access, SnapshotRequest::CreateGroup(all.clone())).await,
+        false => Err(SnapshotError::Unavailable),
+    };
+    match reply {
+        Ok(SnapshotReply::Group(result)) => result,
+        _ => Err(failed(SnapshotError::Unavailable)),
+    }
 }
 
 /// Lists a volume's snapshots, temporary ones included, oldest first.

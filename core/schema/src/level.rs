@@ -42,6 +42,10 @@ impl Level {
     pub const VOLUME_IDENTITY: Self = Self(11);
     /// While a volume asks for encrypted disks, only those hold metadata. An earlier master would undo that.
     pub const ENCRYPTED_METADATA: Self = Self(11);
+    /// The master takes the snapshots of several volumes at one instant.
+    pub const SNAPSHOT_GROUPS: Self = Self(11);
+    /// Agents report their hosts' local volumes.
+    pub const LOCAL_VOLUMES: Self = Self(11);
 }
 
 impl fmt::Display for Level {

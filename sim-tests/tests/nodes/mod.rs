@@ -54,6 +54,7 @@ mod session_ends;
 mod shards;
 mod shutdown;
 mod snapshot_dir;
+mod snapshot_groups;
 mod snapshot_space;
 mod sole_replicas;
 mod space;

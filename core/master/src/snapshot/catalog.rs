@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::{
-    Era, Holder, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, Trim, VolumeEra,
+    Era, GROUP_MAX, GroupError, GroupResult, Holder, NewSnapshot, SnapshotEntry, SnapshotError,
+    SnapshotInfo, SnapshotTable, Trim, VolumeEra,
 };
 use polyfs_schema::time::Timestamp;
 
@@ -49,6 +50,32 @@ impl SnapshotCatalog {
         self.table(id.volume).snapshots.get(&id.era)
     }
 
+    /// The result of a request for a group, if it has succeeded already or cannot succeed.
+    #[must_use]
+    pub fn outcome(&self, all: &[NewSnapshot]) -> Option<GroupResult> {
+        let is_ordered = all.is_sorted_by(|a, b| a.volume < b.volume);
+        if !is_ordered || !(1..=GROUP_MAX).contains(&all.len()) {
+            return Some(Err(GroupError::of(all, SnapshotError::TooMany)));
+        }
+        let outcomes = Vec::from_iter(all.iter().map(|it| self.table(it.volume).outcome(it)));
+        let is_whole = outcomes.iter().all(|it| matches!(it, Some(Ok(_))));
+        let mut taken = Vec::new();
+        for (new, outcome) in all.iter().zip(outcomes) {
+            let error = match outcome {
+                None => continue,
+                Some(Ok(snapshot)) if is_whole => {
+                    taken.push(snapshot);
+                    continue;
+                }
+                // The others can no longer be of its instant.
+                Some(Ok(snapshot)) => SnapshotError::Exists(snapshot.name),
+                Some(Err(error)) => error,
+            };
+            return Some(Err(GroupError::of(core::slice::from_ref(new), error)));
+        }
+        is_whole.then_some(Ok(taken))
+    }
+
     /// Replaces a volume's table, outside the log: for restoring and recovery.
     pub fn insert(&mut self, volume: VolumeId, table: SnapshotTable) {
         self.0.insert(volume, table);
@@ -70,6 +97,19 @@ impl SnapshotCatalog {
             SnapshotEntry::Commit { new, attempt } => {
                 if let Some(table) = self.attempting(new.volume, attempt) {
                     table.commit(new, now);
+                }
+            }
+            SnapshotEntry::CommitGroup { all, attempt } => {
+                let is_whole = all.iter().all(|new| {
+                    let table = self.table(new.volume);
+                    table.attempt == Some(attempt) && table.outcome(new).is_none()
+                });
+                for new in all {
+                    match self.attempting(new.volume, attempt) {
+                        Some(table) if is_whole => table.commit(new, now),
+                        Some(table) => table.abort(),
+                        None => {}
+                    }
                 }
             }
             SnapshotEntry::Abort { volume, attempt } => {

@@ -1,19 +1,20 @@
-//! Takes one snapshot: moves all writable mounts of a volume to the next era at one instant.
+//! Takes the snapshots of a group of volumes: moves all their writable mounts to the next era at one instant.
 //!
 //! ```text
-//!  Flush ──▶ entry Begin ──▶ Hold ──▶ Resume ──▶ entry Commit
-//!    ▲────────── a mount came, left or resumed early ──┘
+//!  Flush ──▶ entries Begin ──▶ Hold ──▶ Resume ──▶ entry Commit
+//!    ▲─────────── a mount came, left or resumed early ──┘
 //! ```
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_schema::ids::SessionId;
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::limits::ERA_HOLD;
 use polyfs_schema::planted;
 use polyfs_schema::snapshot::{
-    EraNotice, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, VolumeEra,
+    EraNotice, GroupError, GroupResult, NewSnapshot, SnapshotEntry, SnapshotError, VolumeEra,
 };
 use polyfs_schema::time::Instant;
 
@@ -23,6 +24,13 @@ use super::catalog::SnapshotCatalog;
 pub const CUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Unacknowledged notices and unapplied entries are repeated after this long.
 const REPEAT: Duration = Duration::from_millis(250);
+/// A group ends its first stalled hold this early, so that a dying mount pauses other volumes for less than a second.
+const FIRST_GROUP_HOLD: Duration = Duration::from_millis(700);
+/// A group fails after so many stalled holds, because each pauses the writers of all its volumes.
+const GROUP_STALLS_MAX: u32 = 4;
+
+/// The sessions that may still change a group's volumes, each with its volume.
+pub type Writers = BTreeMap<SessionId, VolumeId>;
 
 /// An action for the driver of a [`Cut`]. Notices and proposals may be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,47 +39,52 @@ pub enum CutAction {
     Notify(SessionId, EraNotice),
     /// Propose an entry.
     Propose(SnapshotEntry),
-    /// The result. [`SnapshotError::Unresponsive`] lacks its hosts, which are those of [`Cut::awaited`].
-    Done(Result<SnapshotInfo, SnapshotError>),
+    /// The result. [`SnapshotError::Unresponsive`] lacks its hosts, which are those of [`Cut::late`].
+    Done(GroupResult),
 }
 
-/// Each stage but the first has the ID that the snapshot would get.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Flush,
-    Begin(VolumeEra),
-    Hold(VolumeEra),
-    Resume(VolumeEra),
-    Commit(VolumeEra),
+    Begin,
+    Hold,
+    Resume,
+    Commit,
 }
 
-/// A snapshot in progress. It is not replicated, and may be dropped at any time.
+/// Snapshots in progress. They are not replicated, and may be dropped at any time.
 #[derive(Debug)]
 pub struct Cut {
-    new: NewSnapshot,
+    all: Vec<NewSnapshot>,
     attempt: u64,
     stage: Stage,
+    /// After the flush: the ID that each volume's snapshot would get.
+    ids: SortedMap<VolumeId, VolumeEra>,
     /// The sessions that must acknowledge. They are fixed from the hold on.
-    members: BTreeSet<SessionId>,
+    members: Writers,
     acked: BTreeSet<SessionId>,
     /// A mount's hold ended early.
     is_broken: bool,
+    /// How many holds have stalled, and the mounts that stalled the last one.
+    stalls: (u32, Writers),
     started: Instant,
     stage_started: Instant,
     send_at: Instant,
 }
 
 impl Cut {
-    /// Starts a snapshot. `seed` must be random.
+    /// Starts the snapshots of one or more volumes, in the order of their IDs. `seed` must be random.
     #[must_use]
-    pub const fn new(new: NewSnapshot, seed: u64, now: Instant) -> Self {
+    pub fn new(all: Vec<NewSnapshot>, seed: u64, now: Instant) -> Self {
         Self {
-            new,
+            all,
             attempt: seed,
             stage: Stage::Flush,
-            members: BTreeSet::new(),
+            ids: SortedMap::new(),
+            members: Writers::new(),
             acked: BTreeSet::new(),
             is_broken: false,
+            stalls: (0, Writers::new()),
             started: now,
             stage_started: now,
             send_at: now,
@@ -80,54 +93,85 @@ impl Cut {
 
     /// Its arguments.
     #[must_use]
-    pub const fn request(&self) -> &NewSnapshot {
-        &self.new
+    pub fn request(&self) -> &[NewSnapshot] {
+        &self.all
     }
 
     /// The sessions that have not acknowledged the current notice.
-    pub fn awaited(&self) -> impl Iterator<Item = SessionId> {
-        self.members.difference(&self.acked).copied()
+    fn awaited(&self) -> impl Iterator<Item = (SessionId, VolumeId)> {
+        let members = self.members.iter().map(|(id, volume)| (*id, *volume));
+        members.filter(|(id, _)| !self.acked.contains(id))
+    }
+
+    /// The sessions that hold it up.
+    #[must_use]
+    pub fn late(&self) -> Writers {
+        match self.has_stalled_too_often() {
+            true => self.stalls.1.clone(),
+            false => self.awaited().collect(),
+        }
+    }
+
+    const fn has_stalled_too_often(&self) -> bool {
+        self.all.len() > 1 && self.stalls.0 >= GROUP_STALLS_MAX
+    }
+
+    /// The failure that the [late](Self::late) sessions cause.
+    #[must_use]
+    pub fn unresponsive(&self) -> GroupError {
+        let mut failure = GroupError::of(&self.all, SnapshotError::Unresponsive(Vec::new()));
+        let late = SortedSet::from_iter(self.late().into_values());
+        failure
+            .volumes
+            .retain(|it| late.is_empty() || late.contains(it));
+        failure
     }
 
     /// Takes a mount's acknowledgement. [`Self::step`] should follow.
     pub fn ack(&mut self, session: SessionId, notice: EraNotice, ok: bool) {
-        if self.notice() == Some(notice) {
+        let volume = self.members.get(&session);
+        if volume.and_then(|it| self.notice(*it)) == Some(notice) {
             self.acked.insert(session);
             self.is_broken |= !ok;
         }
     }
 
-    /// Advances as far as possible. `writers` are the volume's sessions that may still change it, in the same state as `catalog`.
+    /// Advances as far as possible. `writers` are of the same state as `catalog`.
     pub fn step(
         &mut self,
         now: Instant,
         catalog: &SnapshotCatalog,
-        writers: &BTreeSet<SessionId>,
+        writers: &Writers,
     ) -> Vec<CutAction> {
-        let table = catalog.table(self.new.volume);
-        if let Some(result) = table.outcome(&self.new) {
+        if let Some(result) = catalog.outcome(&self.all) {
             return [CutAction::Done(result)].into();
         }
-        let mut actions = self.restart_if_failed(now, table, writers);
-        if matches!(self.stage, Stage::Flush | Stage::Begin(_)) {
+        let mut actions = self.restart_if_failed(now, catalog, writers);
+        if matches!(self.stage, Stage::Flush | Stage::Begin) {
             self.members.clone_from(writers);
         }
-        while let Some(next) = self.next_stage(table) {
+        while let Some(next) = self.next_stage(catalog) {
+            if next == Stage::Begin {
+                let id = |volume| VolumeEra {
+                    volume,
+                    era: catalog.table(volume).era,
+                };
+                self.ids = self
+                    .all
+                    .iter()
+                    .map(|it| (it.volume, id(it.volume)))
+                    .collect();
+            }
             self.enter(now, next);
         }
-        if matches!(self.stage, Stage::Flush) && now.since(self.started) >= CUT_TIMEOUT {
-            actions.push(CutAction::Done(Err(
-                SnapshotError::Unresponsive(Vec::new()),
-            )));
+        let is_over = now.since(self.started) >= CUT_TIMEOUT || self.has_stalled_too_often();
+        if self.stage == Stage::Flush && is_over {
+            actions.push(CutAction::Done(Err(self.unresponsive())));
         } else if now >= self.send_at {
             self.send_at = now + REPEAT;
-            actions.extend(self.entry().map(CutAction::Propose));
-            if let Some(notice) = self.notice() {
-                actions.extend(
-                    self.awaited()
-                        .map(|session| CutAction::Notify(session, notice)),
-                );
-            }
+            actions.extend(self.entries().into_iter().map(CutAction::Propose));
+            let notify = |(session, volume)| Some(CutAction::Notify(session, self.notice(volume)?));
+            actions.extend(self.awaited().filter_map(notify));
         }
         actions
     }
@@ -135,34 +179,46 @@ impl Cut {
     fn restart_if_failed(
         &mut self,
         now: Instant,
-        table: &SnapshotTable,
-        writers: &BTreeSet<SessionId>,
+        catalog: &SnapshotCatalog,
+        writers: &Writers,
     ) -> Vec<CutAction> {
-        let is_current = table.attempt == Some(self.attempt);
-        let (id, has_failed) = match self.stage {
-            Stage::Flush => return Vec::new(),
-            Stage::Begin(id) => (id, table.era != id.era && !is_current),
-            Stage::Hold(id) | Stage::Resume(id) => {
-                let is_stuck = now.since(self.stage_started) >= ERA_HOLD
-                    || self.awaited().any(|it| !writers.contains(&it));
-                (id, !is_current || self.is_broken || is_stuck)
+        let is_lost = |id: &VolumeEra| catalog.table(id.volume).attempt != Some(self.attempt);
+        let is_holding = matches!(self.stage, Stage::Hold | Stage::Resume);
+        let patience = match self.all.len() > 1 && self.stalls.0 == 0 {
+            true => FIRST_GROUP_HOLD,
+            false => ERA_HOLD,
+        };
+        let has_stalled = is_holding && now.since(self.stage_started) >= patience;
+        let has_failed = match self.stage {
+            Stage::Flush => false,
+            Stage::Begin => {
+                (self.ids.values()).any(|id| catalog.table(id.volume).era != id.era && is_lost(id))
             }
-            Stage::Commit(id) => (id, !is_current),
+            Stage::Hold | Stage::Resume => {
+                has_stalled
+                    || self.is_broken
+                    || self.ids.values().any(is_lost)
+                    || self.awaited().any(|(id, _)| !writers.contains_key(&id))
+            }
+            Stage::Commit => self.ids.values().any(is_lost),
         };
         if !has_failed {
             return Vec::new();
         }
+        if has_stalled {
+            self.stalls = (self.stalls.0 + 1, self.awaited().collect());
+        }
         // Another attempt may own this era, and only the owner may end its holds.
-        let held = self
-            .members
-            .iter()
-            .filter(|_| !matches!(self.stage, Stage::Begin(_)));
-        let mut actions: Vec<_> = held
-            .map(|it| CutAction::Notify(*it, EraNotice::Resume(id.next())))
-            .collect();
-        actions.push(CutAction::Propose(SnapshotEntry::Abort {
-            volume: id.volume,
-            attempt: self.attempt,
+        let held = self.members.iter().filter(|_| self.stage != Stage::Begin);
+        let resume = |(session, volume): (&SessionId, &VolumeId)| {
+            CutAction::Notify(*session, EraNotice::Resume(self.ids[volume].next()))
+        };
+        let mut actions = Vec::from_iter(held.map(resume));
+        actions.extend(self.all.iter().map(|it| {
+            CutAction::Propose(SnapshotEntry::Abort {
+                volume: it.volume,
+                attempt: self.attempt,
+            })
         }));
         // Writers get at least as much time as the attempt may have cost them.
         let pause = now.since(self.stage_started).min(ERA_HOLD);
@@ -171,20 +227,18 @@ impl Cut {
         actions
     }
 
-    fn next_stage(&self, table: &SnapshotTable) -> Option<Stage> {
+    fn next_stage(&self, catalog: &SnapshotCatalog) -> Option<Stage> {
         let all_acked = self.awaited().next().is_none();
+        let has_begun = |id: &VolumeEra| {
+            let table = catalog.table(id.volume);
+            table.attempt == Some(self.attempt) && table.era == id.era.next()
+        };
         match self.stage {
-            Stage::Flush => {
-                (all_acked || planted!("snapshot_skips_flush")).then_some(Stage::Begin(VolumeEra {
-                    volume: self.new.volume,
-                    era: table.era,
-                }))
-            }
-            Stage::Begin(id) => (table.attempt == Some(self.attempt) && table.era == id.era.next())
-                .then_some(Stage::Hold(id)),
-            Stage::Hold(id) => all_acked.then_some(Stage::Resume(id)),
-            Stage::Resume(id) => all_acked.then_some(Stage::Commit(id)),
-            Stage::Commit(_) => None,
+            Stage::Flush => (all_acked || planted!("snapshot_skips_flush")).then_some(Stage::Begin),
+            Stage::Begin => self.ids.values().all(has_begun).then_some(Stage::Hold),
+            Stage::Hold => all_acked.then_some(Stage::Resume),
+            Stage::Resume => all_acked.then_some(Stage::Commit),
+            Stage::Commit => None,
         }
     }
 
@@ -194,24 +248,31 @@ impl Cut {
         self.is_broken = false;
     }
 
-    const fn notice(&self) -> Option<EraNotice> {
+    fn notice(&self, volume: VolumeId) -> Option<EraNotice> {
         match self.stage {
             Stage::Flush => Some(EraNotice::Flush(self.attempt)),
-            Stage::Hold(id) => Some(EraNotice::Hold(id.next())),
-            Stage::Resume(id) => Some(EraNotice::Resume(id.next())),
-            Stage::Begin(_) | Stage::Commit(_) => None,
+            Stage::Hold => Some(EraNotice::Hold(self.ids[&volume].next())),
+            Stage::Resume => Some(EraNotice::Resume(self.ids[&volume].next())),
+            Stage::Begin | Stage::Commit => None,
         }
     }
 
-    fn entry(&self) -> Option<SnapshotEntry> {
+    fn entries(&self) -> Vec<SnapshotEntry> {
         let attempt = self.attempt;
-        match self.stage {
-            Stage::Begin(id) => Some(SnapshotEntry::Begin { id, attempt }),
-            Stage::Commit(_) => Some(SnapshotEntry::Commit {
-                new: self.new.clone(),
-                attempt,
-            }),
-            Stage::Flush | Stage::Hold(_) | Stage::Resume(_) => None,
+        match (self.stage, &self.all[..]) {
+            (Stage::Begin, _) => {
+                let begin = |id: &VolumeEra| SnapshotEntry::Begin { id: *id, attempt };
+                self.ids.values().map(begin).collect()
+            }
+            (Stage::Commit, [new]) => {
+                let new = new.clone();
+                [SnapshotEntry::Commit { new, attempt }].into()
+            }
+            (Stage::Commit, all) => {
+                let all = all.to_vec();
+                [SnapshotEntry::CommitGroup { all, attempt }].into()
+            }
+            (Stage::Flush | Stage::Hold | Stage::Resume, _) => Vec::new(),
         }
     }
 }

@@ -10,6 +10,6 @@ mod sweep;
 mod tests;
 
 pub use self::catalog::SnapshotCatalog;
-pub use self::cut::{CUT_TIMEOUT, Cut, CutAction};
+pub use self::cut::{CUT_TIMEOUT, Cut, CutAction, Writers};
 pub use self::scheduler::Scheduler;
 pub use self::sweep::{Cleanup, OldSweep};

@@ -4,11 +4,10 @@
 //! snapshots in the order of their eras, so a wrong clock cannot expire them.
 
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::{Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, VolumeEra};
@@ -18,7 +17,7 @@ use polyfs_schema::volume::Phase;
 use super::catalog::SnapshotCatalog;
 use crate::volume::Catalog;
 
-/// The most snapshots in progress, and the most removals in one turn.
+/// The most groups in progress, and the most removals in one turn.
 const AT_ONCE: usize = 16;
 /// The pause after a failed snapshot.
 const RETRY: Duration = Duration::from_secs(30);
@@ -73,35 +72,26 @@ struct Latest {
 #[derive(Debug, Default)]
 pub struct Scheduler {
     latest: SortedMap<(VolumeId, Interval), Latest>,
-    running: SortedMap<VolumeId, NewSnapshot>,
+    /// The groups in progress, each in the order of its volumes.
+    running: Vec<Vec<NewSnapshot>>,
     /// The volumes whose last attempt failed, and when.
     failed: SortedMap<VolumeId, Instant>,
 }
 
 impl Scheduler {
-    /// The snapshots to take. Each is returned until [`Self::finished`]. `date` is the wall-clock time for their names.
+    /// The groups of snapshots to take. Each snapshot is returned until [`Self::finished`]. `date` is the wall-clock time for
+    /// their names.
     ///
-    /// Each name ends in a number from `random`, so that its path in `.snapshots` cannot be guessed.
-    pub fn due_with_random_names(
+    /// A group has up to `group_max` volumes that are due for the same interval. Each name ends in a number from `random`, so
+    /// that its path in `.snapshots` cannot be guessed.
+    pub fn due(
         &mut self,
-        now: Now,
-        date: &str,
+        (now, date): (Now, &str),
         volumes: &Catalog,
         snapshots: &SnapshotCatalog,
+        group_max: usize,
         random: &dyn Fn() -> u64,
-    ) -> Vec<NewSnapshot> {
-        let suffix = || format!("-{:016x}", random());
-        self.due_with_suffix(now, date, volumes, snapshots, &suffix)
-    }
-
-    pub(crate) fn due_with_suffix(
-        &mut self,
-        now: Now,
-        date: &str,
-        volumes: &Catalog,
-        snapshots: &SnapshotCatalog,
-        suffix: &dyn Fn() -> String,
-    ) -> Vec<NewSnapshot> {
+    ) -> Vec<Vec<NewSnapshot>> {
         self.latest.retain(|(volume, interval), _| {
             volumes
                 .schedules()
@@ -118,24 +108,43 @@ impl Scheduler {
                 .get(&(rule.volume, rule.interval))
                 .map(|it| it.seen)
         });
+        // The volumes that have failed form groups of their own, so that they delay no other.
+        let mut groups: Vec<((Interval, bool), Vec<NewSnapshot>)> = Vec::new();
         for Rule {
             volume, interval, ..
         } in due
         {
             let mut new = interval.snapshot(volume, date);
-            new.name += &suffix();
-            let is_paused = self
-                .failed
-                .get(&volume)
-                .is_some_and(|at| now.mono.since(*at) < RETRY);
-            if !is_paused
-                && self.running.len() < AT_ONCE
-                && snapshots.table(volume).named(&new.name).is_none()
+            new.name += &format!("-{:016x}", random());
+            let failed = self.failed.get(&volume);
+            if failed.is_some_and(|at| now.mono.since(*at) < RETRY)
+                || snapshots.table(volume).named(&new.name).is_some()
             {
-                self.running.entry(volume).or_insert(new);
+                continue;
+            }
+            let key = (interval, failed.is_some());
+            match groups.iter_mut().find(|it| it.0 == key) {
+                Some((_, group)) => group.push(new),
+                None => groups.push((key, [new].into())),
             }
         }
-        self.running.values().cloned().collect()
+        // A group waits for all its volumes, and keeps them from later groups meanwhile.
+        let mut busy = SortedSet::from_iter(self.running.iter().flatten().map(|it| it.volume));
+        for ((interval, _), mut all) in groups {
+            let running = self.running.iter().flatten();
+            let running = running.filter(|it| it.nonce == u64::from(interval.0));
+            let running = SortedSet::from_iter(running.map(|it| it.volume));
+            all.retain(|it| !running.contains(&it.volume));
+            all.compact_sort_by_key(|it| it.volume);
+            for group in all.chunks(group_max) {
+                let is_free = group.iter().all(|it| !busy.contains(&it.volume));
+                busy.extend(group.iter().map(|it| it.volume));
+                if is_free && self.running.len() < AT_ONCE {
+                    self.running.push(group.to_vec());
+                }
+            }
+        }
+        self.running.clone()
     }
 
     fn is_due(
@@ -183,14 +192,17 @@ impl Scheduler {
         !is_covered || is_overdue
     }
 
-    /// Ends a volume's attempt. Returns whether it is the first of a series of failures, which should be reported.
+    /// Ends a volume's attempt; the rest of its group goes on. Returns whether it is the first of a series of failures, which should be reported.
     pub fn finished(
         &mut self,
         now: Instant,
         volume: VolumeId,
         error: Option<&SnapshotError>,
     ) -> bool {
-        self.running.remove(&volume);
+        self.running.retain_mut(|group| {
+            group.retain(|it| it.volume != volume);
+            !group.is_empty()
+        });
         if matches!(error, None | Some(SnapshotError::NoVolume)) {
             self.failed.remove(&volume);
             return false;

@@ -1,5 +1,6 @@
 //! The lifetimes of snapshots: names, holders, purges and expiry.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -17,14 +18,14 @@ fn take(catalog: &mut SnapshotCatalog, name: &str, nonce: u64) -> Result<VolumeE
         nonce,
         is_temporary: name == "temporary",
     };
-    let mut cut = Cut::new(new, nonce, Instant(0));
+    let mut cut = Cut::new([new].into(), nonce, Instant(0));
     loop {
         match cut.step(Instant(0), catalog, &[].into()).remove(0) {
             // Each entry arrives twice.
             CutAction::Propose(entry) => {
                 (0..2).try_for_each(|_| catalog.apply(entry.clone(), Timestamp::default()))?
             }
-            CutAction::Done(result) => return result.map(|it| it.id),
+            CutAction::Done(result) => return result.map(|it| it[0].id).map_err(|it| it.error),
             CutAction::Notify(..) => panic!("the volume is not mounted"),
         }
     }
@@ -92,4 +93,83 @@ fn a_temporary_snapshot_expires_after_its_mount() {
         .unwrap();
     assert!(cleanup.next_sweep(at(82), &catalog).is_none());
     assert!(cleanup.next_sweep(at(102), &catalog).is_some());
+}
+
+/// The snapshots of volumes 2 and 3, each with the writable session of the same number.
+struct Group {
+    cut: Cut,
+    catalog: SnapshotCatalog,
+    now: Instant,
+}
+
+impl Group {
+    fn new() -> Self {
+        let new = |volume| NewSnapshot {
+            volume: VolumeId(volume),
+            name: "s".into(),
+            nonce: 1,
+            is_temporary: false,
+        };
+        Self {
+            cut: Cut::new([2, 3].map(new).into(), 1, Instant(0)),
+            catalog: SnapshotCatalog::default(),
+            now: Instant(0),
+        }
+    }
+
+    /// Runs to the end. `delivers` sees each action first, and may drop it.
+    fn run(&mut self, mut delivers: impl FnMut(&mut Self, &CutAction) -> bool) -> GroupResult {
+        let writers = [(SessionId(2), VolumeId(2)), (SessionId(3), VolumeId(3))].into();
+        loop {
+            self.now = self.now + Duration::from_millis(10);
+            for action in self.cut.step(self.now, &self.catalog, &writers) {
+                match (delivers(self, &action), action) {
+                    (_, CutAction::Done(result)) => return result,
+                    (false, _) => {}
+                    (true, CutAction::Notify(session, notice)) => {
+                        self.cut.ack(session, notice, true)
+                    }
+                    (true, CutAction::Propose(entry)) => {
+                        self.catalog.apply(entry, Timestamp::default()).unwrap();
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_session_that_opens_just_before_the_commit_restarts_the_whole_group() {
+    let mut commits = 0;
+    let taken = Group::new().run(|group, action| {
+        if let CutAction::Propose(SnapshotEntry::CommitGroup { .. }) = action {
+            commits += 1;
+            if commits == 1 {
+                group.catalog.session_opened(VolumeId(3));
+            }
+        }
+        true
+    });
+    let eras = Vec::from_iter(taken.unwrap().iter().map(|it| it.id.era.0));
+    assert_eq!((commits, eras), (2, [1, 1].into()));
+}
+
+#[test]
+fn a_mount_that_never_holds_fails_its_group_and_is_named() {
+    let (mut group, mut held_at, mut pauses) = (Group::new(), Instant(0), Vec::new());
+    let failure = group.run(|group, action| match action {
+        CutAction::Notify(SessionId(3), EraNotice::Hold(_)) => false,
+        CutAction::Notify(SessionId(2), notice) => {
+            match notice {
+                EraNotice::Hold(_) => held_at = group.now,
+                EraNotice::Resume(_) => pauses.push(group.now.since(held_at).as_millis()),
+                EraNotice::Flush(_) => {}
+            }
+            true
+        }
+        CutAction::Notify(..) | CutAction::Propose(_) | CutAction::Done(_) => true,
+    });
+    assert_eq!(failure.unwrap_err().volumes, [VolumeId(3)]);
+    assert_eq!(pauses, [700, 2000, 2000, 2000]);
+    assert_eq!(group.catalog.snapshots().count(), 0);
 }

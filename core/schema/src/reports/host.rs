@@ -92,6 +92,8 @@ pub enum HostProblem {
         /// The last error.
         error: String,
     },
+    /// No fault: the host has a local Docker volume of this name with files, so a cluster volume must not start empty. Level 11.
+    LocalVolume(String),
 }
 
 impl HostProblem {
@@ -105,6 +107,7 @@ impl HostProblem {
             | Self::UnappliedOption(_)
             | Self::ServiceVolume { .. } => Level::BASE,
             Self::FailingCheck { .. } => Level::FAILING_CHECKS,
+            Self::LocalVolume(_) => Level::LOCAL_VOLUMES,
         }
     }
 }

@@ -17,6 +17,9 @@ pub use self::table::SNAPSHOTS_MAX;
 use crate::ids::{SessionId, VolumeId};
 use crate::time::Timestamp;
 
+/// The most volumes whose snapshots are taken at one instant. Their names must fit in one log entry.
+pub const GROUP_MAX: usize = 256;
+
 /// A period in a volume's history. Each attempt at a snapshot ends one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -167,6 +170,8 @@ pub enum SnapshotEntry {
     Swept { volume: VolumeId, revision: u64 },
     /// Removes scheduled snapshots at their volume's limit. Level 9.
     Trim(Trim),
+    /// Records the snapshots of several volumes: all of them, or none if any attempt was aborted. Level 11.
+    CommitGroup { all: Vec<NewSnapshot>, attempt: u64 },
 }
 
 /// The removal of scheduled snapshots at a limit. It has no effect if its premises have changed.
@@ -224,6 +229,8 @@ pub enum SnapshotRequest {
     },
     /// As [`Self::Create`], but it fails with [`SnapshotError::Unresponsive`] instead of ending a retained session. Level 11.
     CreateUnlessAbsent(NewSnapshot),
+    /// As [`Self::Create`], for up to [`GROUP_MAX`] volumes at one instant, in the order of their IDs. Level 11.
+    CreateGroup(Vec<NewSnapshot>),
 }
 
 /// The response to a [`SnapshotRequest`].
@@ -242,6 +249,29 @@ pub enum SnapshotReply {
     Eras { era: Era, floor: Era },
     /// Oldest first; `None` if the volume has no `.snapshots`. Level 9.
     Names(Option<Vec<SnapshotName>>),
+    /// The snapshots of a group, in the order of the request. Level 11.
+    Group(GroupResult),
+}
+
+/// The snapshots of all volumes of a group, or of none.
+pub type GroupResult = Result<Vec<SnapshotInfo>, GroupError>;
+
+/// Why no volume of a group got a snapshot. Level 11.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupError {
+    /// The volumes that caused it. The others may succeed without them.
+    pub volumes: Vec<VolumeId>,
+    /// The cause.
+    pub error: SnapshotError,
+}
+
+impl GroupError {
+    /// An error that these snapshots caused.
+    #[must_use]
+    pub fn of(snapshots: &[NewSnapshot], error: SnapshotError) -> Self {
+        let volumes = snapshots.iter().map(|it| it.volume).collect();
+        Self { volumes, error }
+    }
 }
 
 /// Why a snapshot command failed.

@@ -8,8 +8,9 @@ use polyfs_master::entry::Entry;
 use polyfs_master::events::Topic;
 use polyfs_master::snapshot::Scheduler;
 use polyfs_net::runtime::Runtime;
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Cause, Name};
-use polyfs_schema::snapshot::{SnapshotEntry, SnapshotError, SnapshotReply};
+use polyfs_schema::snapshot::{GROUP_MAX, SnapshotEntry, SnapshotError, SnapshotReply};
 use polyfs_schema::time::Timestamp;
 
 use super::cuts::IfAbsent;
@@ -48,28 +49,44 @@ async fn turn<R: Runtime>(
 ) -> Option<bool> {
     let (now, state) = (master.with_term(|_, now| now)?, master.state()?);
     let (date, random) = (date(now.wall), || master.context.runtime().random());
-    let due =
-        scheduler.due_with_random_names(now, &date, &state.catalog, &state.snapshots, &random);
+    let group_max = if state.level >= Level::SNAPSHOT_GROUPS {
+        GROUP_MAX
+    } else {
+        1
+    };
+    let due = scheduler.due(
+        (now, &date),
+        &state.catalog,
+        &state.snapshots,
+        group_max,
+        &random,
+    );
     let expired = Scheduler::expired(&state.catalog, &state.snapshots).into_iter();
     let removals = join_all(expired.map(|id| propose(master, SnapshotEntry::Remove(id))));
     let (replies, _) = join(
         join_all(
             due.iter()
-                .map(|new| create(master, new, IfAbsent::EndSession)),
+                .map(|all| create(master, all, IfAbsent::EndSession)),
         ),
         removals,
     )
     .await;
     let mut is_busy = false;
-    for (new, reply) in due.iter().zip(replies) {
-        let SnapshotReply::Snapshot(result) = reply? else {
-            is_busy = true;
-            continue;
-        };
-        if scheduler.finished(now.mono, new.volume, result.as_ref().err())
-            && let Err(error) = result
-        {
-            report(master, &state.catalog.get(new.volume)?.name, &error).await;
+    for (all, reply) in due.iter().zip(replies) {
+        match reply? {
+            SnapshotReply::Group(Ok(_)) => {
+                for new in all {
+                    scheduler.finished(now.mono, new.volume, None);
+                }
+            }
+            SnapshotReply::Group(Err(failure)) => {
+                for volume in failure.volumes {
+                    if scheduler.finished(now.mono, volume, Some(&failure.error)) {
+                        report(master, &state.catalog.get(volume)?.name, &failure.error).await;
+                    }
+                }
+            }
+            _ => is_busy = true,
         }
     }
     Some(is_busy)

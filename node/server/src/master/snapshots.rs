@@ -16,7 +16,7 @@ use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::place::Ino;
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::snapshot::{
-    Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotReply,
+    Era, GroupResult, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotReply,
     SnapshotRequest, VolumeEra,
 };
 
@@ -68,8 +68,9 @@ pub(super) async fn respond<R: Runtime>(
 ) -> Option<SnapshotReply> {
     let state = master.state()?;
     Some(match request {
-        SnapshotRequest::Create(new) => create(master, &new, IfAbsent::EndSession).await?,
-        SnapshotRequest::CreateUnlessAbsent(new) => create(master, &new, IfAbsent::Fail).await?,
+        SnapshotRequest::Create(new) => create_one(master, new, IfAbsent::EndSession).await?,
+        SnapshotRequest::CreateUnlessAbsent(new) => create_one(master, new, IfAbsent::Fail).await?,
+        SnapshotRequest::CreateGroup(all) => create(master, &all, IfAbsent::EndSession).await?,
         SnapshotRequest::List(volume) => SnapshotReply::List(
             state
                 .snapshots
@@ -103,15 +104,9 @@ pub(super) async fn respond<R: Runtime>(
             ok,
         } => {
             let actions = master.with_term(|term_state, now| {
-                let state = master.state()?;
-                let volume = state.sessions.get(&session)?.volume;
                 term_state
                     .cuts
-                    .running
-                    .get_mut(&volume)?
-                    .cut
-                    .ack(session, notice, ok);
-                Some(term_state.cuts.step(now.mono, &state, volume))
+                    .ack(now.mono, &*master.state()?, (session, notice, ok))
             })?;
             perform(master, actions.unwrap_or_default());
             SnapshotReply::Done(Ok(()))
@@ -146,9 +141,21 @@ pub(super) async fn respond<R: Runtime>(
     })
 }
 
+async fn create_one<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    new: NewSnapshot,
+    if_absent: IfAbsent,
+) -> Option<SnapshotReply> {
+    Some(match create(master, &[new], if_absent).await? {
+        SnapshotReply::Group(Ok(mut all)) => SnapshotReply::Snapshot(Ok(all.pop()?)),
+        SnapshotReply::Group(Err(failure)) => SnapshotReply::Snapshot(Err(failure.error)),
+        pending => pending,
+    })
+}
+
 pub(super) async fn create<R: Runtime>(
     master: &Arc<MasterLeader<R>>,
-    new: &NewSnapshot,
+    all: &[NewSnapshot],
     if_absent: IfAbsent,
 ) -> Option<SnapshotReply> {
     let runtime = master.context.runtime();
@@ -160,12 +167,12 @@ pub(super) async fn create<R: Runtime>(
                 now.mono,
                 &*master.state()?,
                 &term_state.volumes,
-                (new, if_absent),
+                (all, if_absent),
                 seed,
             ))
         })??;
         if let Some(result) = perform(master, actions) {
-            return Some(SnapshotReply::Snapshot(result));
+            return Some(SnapshotReply::Group(result));
         }
         runtime.sleep(POLL).await;
     }
@@ -176,7 +183,8 @@ pub(super) async fn create<R: Runtime>(
 fn perform<R: Runtime>(
     master: &Arc<MasterLeader<R>>,
     actions: Vec<CutAction>,
-) -> Option<Result<SnapshotInfo, SnapshotError>> {
+) -> Option<GroupResult> {
+    let (mut entries, mut result) = (Vec::new(), None);
     for action in actions {
         match action {
             CutAction::Notify(session, notice) => master.mounts.tell(
@@ -184,17 +192,16 @@ fn perform<R: Runtime>(
                 master.context.identity().node,
                 Message::Era { session, notice },
             ),
-            CutAction::Propose(entry) => {
-                let owned = Arc::clone(master);
-                master
-                    .context
-                    .runtime()
-                    .spawn(async move { drop(propose(&owned, entry).await) });
-            }
-            CutAction::Done(result) => return Some(result),
+            CutAction::Propose(entry) => entries.push(Entry::Snapshot(entry)),
+            CutAction::Done(done) => result = Some(done),
         }
     }
-    None
+    if !entries.is_empty() {
+        let owned = Arc::clone(master);
+        let propose = async move { drop(owned.propose_dated(&entries).await) };
+        master.context.runtime().spawn(propose);
+    }
+    result
 }
 
 async fn remove<R: Runtime>(

@@ -139,7 +139,7 @@ impl Master {
             nonce: now.0,
             is_temporary: false,
         };
-        self.snapshot = Some((Cut::new(new, now.0, now), now + MILLISECOND));
+        self.snapshot = Some((Cut::new(vec![new], now.0, now), now + MILLISECOND));
     }
 
     pub(super) fn timeout(&self) -> Option<Instant> {
@@ -151,13 +151,14 @@ impl Master {
         let (cut, due) = self.snapshot.as_mut().expect("its timer is due");
         *due = now.mono + MILLISECOND;
         let mut notices = Vec::new();
-        for action in cut.step(now.mono, &self.catalog, &self.writers) {
+        let writers = self.writers.iter().map(|it| (*it, VOLUME)).collect();
+        for action in cut.step(now.mono, &self.catalog, &writers) {
             match action {
                 CutAction::Notify(session, notice) => notices.push((session, notice)),
                 CutAction::Propose(entry) => self.catalog.apply(entry, now.wall).unwrap(),
                 CutAction::Done(result) => {
                     self.snapshot = None;
-                    self.snapshot_result = Some(result.map(|it| it.id));
+                    self.snapshot_result = Some(result.map(|it| it[0].id).map_err(|it| it.error));
                 }
             }
         }

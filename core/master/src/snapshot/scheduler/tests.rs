@@ -47,15 +47,15 @@ impl Master {
     }
 
     fn due(&mut self) -> Vec<NewSnapshot> {
+        self.groups().concat()
+    }
+
+    fn groups(&mut self) -> Vec<Vec<NewSnapshot>> {
         let date = format!("{}", self.now.wall.seconds);
         let random = || self.draws.replace(self.draws.get() + 1);
-        self.scheduler.due_with_random_names(
-            self.now,
-            &date,
-            &self.volumes,
-            &self.snapshots,
-            &random,
-        )
+        let time = (self.now, date.as_str());
+        self.scheduler
+            .due(time, &self.volumes, &self.snapshots, 9, &random)
     }
 
     /// Returns the number of new snapshots.
@@ -231,4 +231,25 @@ fn each_snapshot_has_its_own_suffix_and_keeps_it_while_it_is_in_progress() {
             ["auto-1h-0-0000000000000000", "auto-1h-0-0000000000000001"]
         );
     }
+}
+
+#[test]
+fn the_volumes_of_an_interval_are_one_group_until_one_of_them_fails() {
+    let (mut master, other) = (Master::new(&[(1, 3), (4, 1)]), VolumeId(2));
+    let schedule = master.volumes.schedules()[&VOLUME].clone();
+    master
+        .volumes
+        .insert(other, VolumeRecord::plain("other".into()));
+    master.volumes.set_schedule(other, schedule);
+    let groups = |master: &mut Master| {
+        let volumes = |group: Vec<NewSnapshot>| Vec::from_iter(group.iter().map(|it| it.volume));
+        Vec::from_iter(master.groups().into_iter().map(volumes))
+    };
+    assert_eq!(groups(&mut master), [[VOLUME, other]]);
+    let error = Some(&SnapshotError::TooMany);
+    master.scheduler.finished(master.now.mono, other, error);
+    assert_eq!(groups(&mut master), [[VOLUME]]);
+    master.scheduler.finished(master.now.mono, VOLUME, None);
+    master.now.mono = master.now.mono + RETRY;
+    assert_eq!(groups(&mut master), [[VOLUME], [other]]);
 }

@@ -147,7 +147,7 @@ async fn change(driver: &Driver<'_>, id: VolumeId, change: VolumeChange) {
 /// One master's work on a snapshot. Returns whether that exists now.
 async fn attempt(driver: &Driver<'_>, new: &NewSnapshot) -> bool {
     let mut cut =
-        driver.with(|world| Cut::new(new.clone(), world.random.next_u64(), world.now().mono));
+        driver.with(|world| Cut::new(vec![new.clone()], world.random.next_u64(), world.now().mono));
     while !fails_over(driver, 60) {
         if let Some(result) = driver.with(|world| step(world, &mut cut)) {
             assert!(
@@ -172,14 +172,14 @@ fn step(world: &mut World, cut: &mut Cut) -> Option<Result<(), SnapshotError>> {
         .master
         .sessions
         .iter()
-        .filter(|(_, it)| it.volume == cut.request().volume && !it.read_only);
+        .filter(|(_, it)| it.volume == cut.request()[0].volume && !it.read_only);
     let writers = writable
-        .map(|(id, _)| *id)
-        .filter(|id| !state.closed.contains(id))
+        .map(|(id, it)| (*id, it.volume))
+        .filter(|(id, _)| !state.closed.contains(id))
         .collect();
     for action in cut.step(now, &state.master.snapshots, &writers) {
         let (to, event) = match action {
-            CutAction::Done(result) => return Some(result.map(drop)),
+            CutAction::Done(result) => return Some(result.map(drop).map_err(|it| it.error)),
             CutAction::Propose(entry) => (Party::Master, SnapshotEvent::Entry(entry)),
             CutAction::Notify(session, notice) => match world.master.client_of(session) {
                 Some(client) => (
