@@ -9,7 +9,7 @@ use polyfs_schema::schedule::Schedule;
 
 use crate::backup_flags::{Bandwidth, Cycle, Exclusions, cycle};
 use crate::policy_flags::PolicyFlags;
-use crate::volume_options::{name, name_or_claim};
+use crate::volume_options::{name, name_or_claim, names_or_claims};
 use crate::{CommonOptions, schedule_options, units};
 
 #[derive(Subcommand, Debug)]
@@ -30,15 +30,16 @@ pub enum BackupCommand {
     Verify(Verify),
     /// Remove backups, and delete the data that earlier runs found unused. Needs no cluster.
     Prune(Prune),
-    /// Restore a backup to a new volume or a directory. If it is interrupted, run it again to continue.
+    /// Restore a backup to a new volume or a directory, or a whole stack. If it is interrupted, run it again to continue.
     Restore(Restore),
-    /// Stop tracking a volume's backups on a target: drop their status, and the snapshot kept for the next one.
+    /// Stop tracking the backups on a target: drop their status, and the snapshot kept for the next one.
     ///
     /// The backups themselves stay.
+    #[command(allow_missing_positional = true)]
     Forget {
-        /// The volume's name.
+        /// The volume's name [default: all volumes].
         #[arg(value_parser = name_or_claim)]
-        volume: String,
+        volume: Option<String>,
         /// The target, as `polyfs status` shows it.
         target: OsString,
         #[command(flatten)]
@@ -83,8 +84,8 @@ pub struct Location {
 
 #[derive(Args, Debug)]
 pub struct Create {
-    /// The volume's name.
-    #[arg(value_parser = name_or_claim)]
+    /// The volume's name, or several such as db,wal, which are backed up at one instant.
+    #[arg(value_parser = names_or_claims)]
     pub volume: String,
     #[command(flatten)]
     pub location: Location,
@@ -169,7 +170,7 @@ pub struct Prune {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("destination").required(true).args(["to_volume", "to_dir", "all"]))]
+#[command(group = ArgGroup::new("destination").required(true).args(["to_volume", "to_dir", "all", "stack"]))]
 #[command(
     mut_arg("replicas", |it| it.conflicts_with("to_dir")),
     mut_arg("disks", |it| it.conflicts_with("to_dir")),
@@ -197,6 +198,10 @@ pub struct Restore {
     /// Restore every volume under its own name, with its options. Nothing is overwritten.
     #[arg(long, conflicts_with_all = ["backup", "volume", "path"])]
     pub all: bool,
+    /// Restore the volumes of a stack or Compose project to one instant: the newest, or that of --backup. They replace
+    /// existing volumes, which can be brought back for a day.
+    #[arg(long, value_name = "NAME", value_parser = name, conflicts_with_all = ["volume", "path"])]
+    pub stack: Option<String>,
     #[command(flatten)]
     pub bandwidth: Bandwidth,
     #[command(flatten)]

@@ -12,7 +12,11 @@ pub enum DockerCommand {
     /// Run the volume plugin. Only Docker starts this command.
     Plugin,
     /// Remove the volume plugin from this host and stop its node. The data is kept.
-    Uninstall(Engine),
+    Uninstall(Uninstall),
+    /// Copy this host's local volumes of a stack into the cluster, under their own names.
+    ///
+    /// Remove the stack first. The originals are kept as the local volumes NAME.before-polyfs-1.
+    Migrate(Migrate),
     /// Stop this host's node until `polyfs docker start`, even across reboots. Its containers use the other nodes.
     Stop,
     /// Let this host's node run again after `polyfs docker stop`, and wait until it does.
@@ -49,6 +53,24 @@ pub enum DockerCommand {
         /// The request, as JSON.
         request: String,
     },
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Uninstall {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// Go on although other hosts depend on this host's node. Their volumes may become unavailable.
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Migrate {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// A stack, a Compose project, or one local volume.
+    #[arg(value_parser = crate::volume_options::name)]
+    pub name: String,
 }
 
 #[derive(clap::Args, Debug)]

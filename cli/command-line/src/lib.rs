@@ -415,7 +415,7 @@ pub struct Top {
 /// `polyfs trace`.
 #[derive(Args, Debug)]
 pub struct TraceArgs {
-    /// The mount point or a path below it; /proc/PID/root/PATH for a container's volume.
+    /// The mount point or a path below it, or the name of a volume that this host's containers use.
     pub mountpoint: PathBuf,
     /// Print only the calls that take longer than this, such as 10ms.
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = units::duration_with_unit)]

@@ -30,7 +30,7 @@ pub enum SnapshotCommand {
 /// The snapshot that a command applies to.
 #[derive(Debug)]
 pub struct SnapshotTarget {
-    /// The volume's name.
+    /// The volume's name, or several with commas between them.
     pub volume: String,
     /// The snapshot's name.
     pub name: String,

@@ -8,12 +8,12 @@ use clap::{ArgMatches, Args, Command, Error, FromArgMatches};
 
 use crate::CommonOptions;
 use crate::snapshot_options::SnapshotTarget;
-use crate::volume_options::{MountTree, any_source, name, snapshot_name, source, subdir};
+use crate::volume_options::{MountTree, any_sources, name, snapshot_name, source, subdir};
 
 #[derive(Args)]
 struct TargetArguments {
-    /// The snapshot, such as db@before-upgrade. Names have letters, digits, '_', '.' and '-'.
-    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = any_source)]
+    /// The snapshot, such as db@before-upgrade, or db,wal@before-upgrade for several volumes at one instant. Names have letters, digits, '_', '.' and '-'.
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = any_sources)]
     volume: (String, Option<String>),
     /// The snapshot's name, if the first argument names only the volume.
     #[arg(value_name = "SNAPSHOT", value_parser = snapshot_name)]

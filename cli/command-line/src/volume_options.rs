@@ -9,6 +9,7 @@ use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::attr::MODE_ALL;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::schedule::Schedule;
+use polyfs_schema::snapshot::GROUP_MAX;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{
@@ -347,7 +348,31 @@ pub fn name_or_claim(text: &str) -> Result<String, String> {
     }
 }
 
-/// The same, or the label of a removed volume.
+/// One or more of those, separated by commas.
+pub fn names_or_claims(text: &str) -> Result<String, String> {
+    let names: Vec<_> = text
+        .split(',')
+        .map(name_or_claim)
+        .collect::<Result<_, _>>()?;
+    match (1..names.len()).find(|index| names[..*index].contains(&names[*index])) {
+        Some(index) => Err(format!("{} is named twice", names[index])),
+        None if names.len() > GROUP_MAX => Err(format!("name at most {GROUP_MAX} volumes")),
+        None => Ok(text.into()),
+    }
+}
+
+/// [`any_source`], or several volumes as for [`names_or_claims`].
+pub fn any_sources(text: &str) -> Result<(String, Option<String>), String> {
+    match text.split_once('@') {
+        _ if !text.contains(',') => any_source(text),
+        Some((volumes, snapshot)) => {
+            Ok((names_or_claims(volumes)?, Some(snapshot_name(snapshot)?)))
+        }
+        None => Ok((names_or_claims(text)?, None)),
+    }
+}
+
+/// As [`name_or_claim`], or the label of a removed volume.
 pub fn name_or_label(text: &str) -> Result<String, String> {
     name_or_claim(bare_name(text)).map(|_| text.into())
 }

@@ -3,10 +3,13 @@
 mod bearers;
 mod browse;
 mod create;
+mod group;
+mod instants;
 mod key;
 mod maintain;
 mod restore;
 mod restore_all;
+mod restore_stack;
 mod schedule;
 mod snapshots;
 mod verify;
@@ -27,7 +30,7 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::progress;
 use polyfs_cli_support::signals::ShutdownSignals;
 use polyfs_command_line::backup_flags::Bandwidth;
-use polyfs_command_line::backup_options::{BackupCommand, Location};
+use polyfs_command_line::backup_options::{BackupCommand, Location, Restore};
 use polyfs_mirror::Remote;
 use polyfs_remotes::{Settings, Target};
 use polyfs_schema::error::FsError;
@@ -76,6 +79,11 @@ pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
         BackupCommand::Verify(options) => return verify::run(options),
         BackupCommand::Prune(options) => (&options.location, maintain::prune(options)),
         BackupCommand::Restore(it) if it.all => (&it.location, restore_all::run(it)),
+        BackupCommand::Restore(
+            it @ Restore {
+                stack: Some(stack), ..
+            },
+        ) => (&it.location, restore_stack::run(it, stack)),
         BackupCommand::Restore(it) => (&it.location, restore::run(it)),
         BackupCommand::Ls(it) => return browse::ls(it),
         BackupCommand::Dump(it) => return browse::dump(it),
@@ -87,7 +95,7 @@ pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
             target,
             common,
         } => {
-            let forgotten = cluster::block_on(create::forget(volume, target, common));
+            let forgotten = cluster::block_on(create::forget(volume.as_deref(), target, common));
             return report(common, forgotten);
         }
     };

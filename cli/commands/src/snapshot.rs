@@ -1,5 +1,6 @@
 //! `polyfs snapshot`: runs the commands and prints their results.
 
+pub(crate) mod group;
 mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use polyfs_schema::snapshot::{Holder, SnapshotError};
 use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 
-use crate::cluster;
+use crate::cluster::{self, ClusterAccess};
 use crate::terminal::outcome::report;
 use crate::transfer::outage;
 use crate::volume::progress_bar;
@@ -28,6 +29,16 @@ type Outcome = anyhow::Result<(Value, String)>;
 
 pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
     match command {
+        SnapshotCommand::Create(target)
+        | SnapshotCommand::Remove(target)
+        | SnapshotCommand::Restore(target)
+            if target.volume.contains(',') =>
+        {
+            report(
+                &target.common,
+                cluster::block_on(group::execute(command, target)),
+            )
+        }
         SnapshotCommand::Create(target) => {
             report(&target.common, cluster::block_on(create(target)))
         }
@@ -35,14 +46,14 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
             report(common, cluster::block_on(list(volume.as_deref(), common)))
         }
         SnapshotCommand::Remove(target) => {
-            report(&target.common, cluster::block_on(remove(target)))
+            report(&target.common, cluster::block_on(alone(target, remove)))
         }
         SnapshotCommand::Schedule(options) => report(
             &options.common,
             cluster::block_on(schedule::execute(options)),
         ),
         SnapshotCommand::Restore(target) => {
-            report(&target.common, cluster::block_on(restore(target)))
+            report(&target.common, cluster::block_on(alone(target, restore)))
         }
     }
 }
@@ -126,14 +137,15 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
     Ok((rows.into(), text))
 }
 
-async fn remove(
-    SnapshotTarget {
-        volume,
-        name,
-        common,
-    }: &SnapshotTarget,
+async fn alone(
+    target: &SnapshotTarget,
+    command: impl AsyncFn(&ClusterAccess, &str, &str, &CommonOptions) -> Outcome,
 ) -> Outcome {
-    let access = &cluster::reach(&common.cluster).await?;
+    let access = &cluster::reach(&target.common.cluster).await?;
+    command(access, &target.volume, &target.name, &target.common).await
+}
+
+async fn remove(access: &ClusterAccess, volume: &str, name: &str, _: &CommonOptions) -> Outcome {
     let found = history::find(access, &volume::find_retained(access, volume).await?, name).await?;
     snapshot::remove(access, found.snapshot.id).await?;
     let mut text = format!("removed snapshot {name} of volume {volume}");
@@ -144,13 +156,11 @@ async fn remove(
 }
 
 async fn restore(
-    SnapshotTarget {
-        volume,
-        name,
-        common,
-    }: &SnapshotTarget,
+    access: &ClusterAccess,
+    volume: &str,
+    name: &str,
+    common: &CommonOptions,
 ) -> Outcome {
-    let access = &cluster::reach(&common.cluster).await?;
     let old = volume::find(access, volume).await?;
     let previous = replaced_name(&old.record.name, old.id);
     let restored = clones::restore(access, volume, name, &progress_bar(common)).await?;

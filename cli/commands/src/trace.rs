@@ -1,6 +1,7 @@
 //! `polyfs trace`: prints a mount's calls until a signal or the unmount, and then a summary.
 
 mod summary;
+mod volume;
 
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
@@ -33,7 +34,7 @@ pub(crate) fn run(args: &TraceArgs) -> anyhow::Result<()> {
 
 fn start(args: &TraceArgs) -> anyhow::Result<()> {
     let trace = Arc::new(Trace {
-        target: TraceTarget::find(&args.mountpoint)?,
+        target: volume::find(&args.mountpoint)?,
         threshold: args.slower_than.unwrap_or_default(),
         json: args.json,
         summary: Mutex::default(),

@@ -9,6 +9,7 @@ pub(crate) mod policy;
 pub(crate) mod recreated;
 mod release;
 mod rename;
+pub(crate) mod replacement;
 pub(crate) mod services;
 pub(crate) mod snapshot_limit;
 pub(crate) mod space;
@@ -38,7 +39,7 @@ use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
     CloneRecord, MountTimeout, Phase, Quota, ReleaseScope, Setting, VolumeError, VolumeInfo,
-    VolumeSettings,
+    VolumeRecord, VolumeSettings,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -64,6 +65,8 @@ pub(crate) struct Settings {
     writers: BTreeMap<VolumeId, String>,
     /// `None` until it is fetched.
     pub(crate) space: Option<SpaceStatus>,
+    /// Only `volume list` and `show` fetch them.
+    reports: Option<services::Reports>,
 }
 
 impl Settings {
@@ -89,7 +92,13 @@ impl Settings {
             declarations,
             writers,
             space: Some(space),
+            reports: None,
         })
+    }
+
+    fn services(&self, record: &VolumeRecord) -> Option<Vec<String>> {
+        let all = services::services_of(self.reports.as_ref()?, &record.name).into_iter();
+        Some(all.filter(|_| record.phase.is_live()).cloned().collect())
     }
 
     fn space_of(&self, id: VolumeId) -> Option<&VolumeSpace> {
@@ -178,6 +187,12 @@ impl Listing {
         })
     }
 
+    async fn fetch_with_reports(access: &ClusterAccess) -> Result<Self, VolumeError> {
+        let mut listing = Self::fetch(access).await?;
+        listing.settings.reports = Some(services::reports(access).await?);
+        Ok(listing)
+    }
+
     pub(crate) fn space(&self) -> Option<SpaceSummary> {
         self.settings.space.as_ref().map(SpaceSummary::new)
     }
@@ -245,8 +260,11 @@ async fn execute(
             unreachable!("`run` passes these to their own modules")
         }
         VolumeCommand::List { all, .. } => {
-            let mut listing = Listing::fetch(access).await?;
+            let mut listing = Listing::fetch_with_reports(access).await?;
             let volumes = &mut listing.volumes;
+            if !common.json {
+                table::note_removed(volumes);
+            }
             volumes.retain(|it| *all || it.is_live());
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
             // The agents list the volumes often, and need no table.
@@ -358,7 +376,7 @@ async fn conclude(
 
 /// Looks the volume up in the list, because only that waits for usage reports after a failover.
 async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, String)> {
-    let mut listing = Listing::fetch(access).await?;
+    let mut listing = Listing::fetch_with_reports(access).await?;
     let names: BTreeMap<_, _> = listing
         .volumes
         .iter()
@@ -574,6 +592,11 @@ pub(crate) struct VolumeRow {
     pub(crate) snapshot_dir_access: &'static str,
     pub(crate) declared: Option<Declaration>,
     pub(crate) mounts: Vec<String>,
+    /// Only `volume list` and `show` fetch these two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) services: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) local_copies: Option<Vec<String>>,
     pub(crate) created: Option<String>,
     pub(crate) purge_at: Option<String>,
 }
@@ -632,6 +655,9 @@ pub(crate) fn to_row(
         snapshot_dir_access: settings.snapshot_dir(*id).word(),
         declared: settings.declarations.get(id).cloned(),
         mounts: mounts.clone(),
+        services: settings.services(record),
+        local_copies: (settings.reports.as_ref())
+            .map(|it| services::local_copies(it, &record.name)),
         created: record.created.map(utc),
         purge_at: record.phase.purge_at().map(utc),
     }

@@ -2,6 +2,7 @@
 //!
 //! It is not on the data path, so volumes keep working while it is stopped or replaced.
 
+mod backup_services;
 mod discovery;
 mod exclusive;
 mod missing_agents;
@@ -109,6 +110,11 @@ async fn serve(config: &Config) -> Result<Infallible> {
     let checks = Checks::default();
     options::start(docker.clone(), dir.clone(), checks.clone())?;
     tokio::spawn(exclusive::watch(
+        docker.clone(),
+        dir.clone(),
+        checks.clone(),
+    ));
+    tokio::spawn(backup_services::watch(
         docker.clone(),
         dir.clone(),
         checks.clone(),

@@ -15,6 +15,8 @@ pub(crate) struct Request {
     /// Running containers to check for dead mounts.
     pub(crate) containers: Vec<Container>,
     pub(crate) wants_survey: bool,
+    /// The plugin is about to be removed, and should deny that any volume exists.
+    pub(crate) is_uninstalling: bool,
 }
 
 impl Request {
@@ -47,6 +49,8 @@ pub(crate) struct Response {
     pub(crate) fenced: Vec<String>,
     /// `None` also from a plugin of release 0.3.0 or earlier.
     pub(crate) survey: Option<Survey>,
+    /// Whether the plugin follows [`Request::is_uninstalling`], as one of release 0.4.0 does not.
+    pub(crate) denies_volumes: bool,
 }
 
 /// The state of the plugin's mount points.
@@ -56,6 +60,8 @@ pub(crate) struct Survey {
     pub(crate) has_lost_propagation: bool,
     /// The names of those that have files on the host's disk.
     pub(crate) stranded: Vec<String>,
+    /// The engine's local volumes that have no files.
+    pub(crate) empty_local_volumes: Vec<String>,
 }
 
 pub(crate) async fn call(dir: &HostDir, request: &Request) -> Result<Response> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
 use polyfs_schema::task::Service;
+use polyfs_schema::volume::declaration::Declaration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
@@ -45,6 +46,30 @@ pub enum Source {
     Services(String, String),
 }
 
+impl Source {
+    /// The key under which a stored declaration has its source.
+    pub const KEY: &str = ".source";
+
+    /// The source of a stored declaration.
+    #[must_use]
+    pub fn of(declaration: &Declaration) -> Self {
+        let text = declaration
+            .options
+            .get(Self::KEY)
+            .map_or("", String::as_str);
+        serde_json::from_str(text).unwrap_or_default()
+    }
+
+    /// The name of its stack or Compose project.
+    #[must_use]
+    pub fn stack(self) -> Option<String> {
+        match self {
+            Self::Compose(_, name) | Self::Services(_, name) => Some(name),
+            Self::Creation | Self::Container(_) => None,
+        }
+    }
+}
+
 /// One source's options for one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -68,6 +93,8 @@ pub struct Survey {
     pub declared: Vec<Declared>,
     /// From a manager: one service for each volume pattern that the swarm's services name.
     pub services: Option<BTreeMap<String, String>>,
+    /// From a manager: each pattern with each of its further services.
+    pub other_services: BTreeSet<(String, String)>,
     /// From a manager: the swarm's ID, and its services that have such volumes.
     pub swarm: Option<(String, Vec<Service>)>,
 }
@@ -78,6 +105,7 @@ impl Survey {
             reporter,
             declared,
             services: None,
+            other_services: BTreeSet::new(),
             swarm: None,
         }
     }

@@ -94,6 +94,16 @@ impl Docker {
         found(unless(StatusCode::CONFLICT, killed)).map(drop)
     }
 
+    /// Stops a container gracefully. No restart policy follows.
+    pub(crate) async fn stop_container(&self, id: &str) -> Reply<()> {
+        found(self.post(&format!("/containers/{id}/stop")).await).map(drop)
+    }
+
+    /// Kills a container if it runs, and removes it if it exists.
+    pub(crate) async fn discard_container(&self, id: &str) -> Reply<()> {
+        found(self.delete(&format!("/containers/{id}?force=true")).await).map(drop)
+    }
+
     pub(crate) async fn remove_container(&self, id: &str) -> Reply<()> {
         self.delete(&format!("/containers/{id}")).await
     }
@@ -108,6 +118,15 @@ impl Docker {
         let filter = driver.map_or_else(String::new, |it| filter("driver", &[it]));
         let list: List = self.get(&format!("/volumes?{filter}")).await?;
         Ok(list.volumes)
+    }
+
+    pub(crate) async fn volume(&self, name: &str) -> Reply<Volume> {
+        self.get(&format!("/volumes/{}", escape(name))).await
+    }
+
+    pub(crate) async fn create_local_volume(&self, name: &str) -> Reply<()> {
+        let request = json!({"Name": name, "Driver": "local"});
+        self.post_json("/volumes/create", &request).await
     }
 
     pub(crate) async fn remove_volume(&self, name: &str) -> Reply<()> {

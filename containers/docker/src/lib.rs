@@ -11,6 +11,7 @@ mod engine;
 mod exclusive;
 mod fill;
 mod lifecycle;
+pub mod local_volumes;
 mod log_file;
 mod mode;
 pub mod plugin;
@@ -24,7 +25,7 @@ use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::{
     block_on, command, host_dir, options, parse_cluster_id, settings, termination,
 };
-pub use uninstall::uninstall;
+pub use uninstall::{Uninstalled, uninstall};
 
 /// The host directory's name. It differs from the default data directory of `polyfs up`.
 const HOST_DIR_NAME: &str = "polyfs-docker";

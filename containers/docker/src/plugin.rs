@@ -13,7 +13,9 @@ mod fill_gate;
 mod leaked_masks;
 mod options;
 mod postgres;
+mod readers;
 mod root_options;
+mod strays;
 mod writers;
 
 use std::path::Path;
@@ -72,6 +74,7 @@ async fn serve(dir: HostDir) -> Result<()> {
     leaked_masks::remove();
     let catalog = Catalog::start(dir.clone());
     tokio::spawn(options::watch_compose(dir.clone()));
+    tokio::spawn(strays::watch(dir.clone(), catalog.clone()));
     let config = mounts::Config {
         root: MOUNT_ROOT.into(),
         label: "docker",
@@ -88,10 +91,13 @@ async fn serve(dir: HostDir) -> Result<()> {
         fills: fills.clone(),
         claims: Claims::start(dir.clone(), catalog.clone(), mounts.clone()),
     };
+    let started = admission.claims.started();
     let router = api::router(admission);
     tokio::spawn(axum::serve(api_socket, router).into_future());
     tokio::spawn(serve_agent(
         control_socket,
+        dir.clone(),
+        catalog.clone(),
         mounts.clone(),
         progress_receiver,
     ));
@@ -105,6 +111,7 @@ async fn serve(dir: HostDir) -> Result<()> {
                 mounts.renew(&mounts::Source::writable(&volume));
             }
             mounts.sweep(|name| catalog.contains(name)).await;
+            readers::evict(&dir, &catalog, &mounts, started).await;
         }
     };
     tokio::select! {
@@ -131,6 +138,8 @@ fn reopen_log(dir: &HostDir) {
 
 async fn serve_agent(
     listener: UnixListener,
+    dir: HostDir,
+    catalog: Arc<Catalog>,
     mounts: Arc<Mounts>,
     progress: watch::Receiver<Progress>,
 ) {
@@ -140,7 +149,11 @@ async fn serve_agent(
             let Request {
                 mut containers,
                 wants_survey,
+                is_uninstalling,
             } = socket::receive(&mut stream, socket::TIMEOUT).await?;
+            if is_uninstalling {
+                catalog.deny_all();
+            }
             let fenced = containers
                 .iter()
                 .filter(|container| mounts.is_fenced(container.pid));
@@ -158,7 +171,9 @@ async fn serve_agent(
                 survey: wants_survey.then(|| Survey {
                     has_lost_propagation: mounts.has_lost_propagation(),
                     stranded: crate::stranded::names(MOUNT_ROOT.as_ref()).unwrap_or_default(),
+                    empty_local_volumes: strays::empty_local_volumes(&dir),
                 }),
+                denies_volumes: is_uninstalling,
             };
             socket::send(&mut stream, &response).await
         };

@@ -78,7 +78,7 @@ impl Status {
         })
     }
 
-    pub(crate) fn is_available(&self) -> bool {
+    pub fn is_available(&self) -> bool {
         self.health != "unavailable"
     }
 
@@ -131,6 +131,11 @@ impl Status {
     /// Whether any node has responded.
     pub(crate) fn has_nodes(&self) -> bool {
         self.nodes.iter().any(|it| it.id.is_some())
+    }
+
+    /// Whether a node of another host than `host` is running.
+    pub fn has_running_peer(&self, host: IpAddr) -> bool {
+        self.nodes.iter().any(|it| !it.is_on(host) && it.is_up())
     }
 
     /// Whether the master has no heartbeat from `host`.

@@ -57,6 +57,8 @@ pub enum Entry {
     DiskKey,
     /// The disk cache of the mounts.
     Cache,
+    /// The last local volume that a migration has copied, and its copy.
+    Migration,
 }
 
 /// The host directory, at the path where this process sees it.
@@ -94,6 +96,7 @@ impl HostDir {
             Entry::OptionsSince => "options-since",
             Entry::DiskKey => "disk-key.sock",
             Entry::Cache => "cache",
+            Entry::Migration => "migration",
             Entry::PluginLock => "plugin.lock",
             Entry::Restarts => "restarts.json",
         })

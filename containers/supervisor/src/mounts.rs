@@ -328,6 +328,33 @@ impl Mounts {
         }
     }
 
+    /// Whether Docker's mount ID `user` has the mount.
+    pub fn has_user(&self, source: &Source, user: &str) -> bool {
+        let table = self.table.lock();
+        table.get(source).is_some_and(|it| it.users.contains(user))
+    }
+
+    /// Stops a mount that one of the processes `pids` has, unless it was requested after `since`. Returns whether it did.
+    /// Their containers then count as disconnected.
+    pub async fn evict(&self, source: &Source, pids: &[i32], since: Instant) -> bool {
+        let devices = Vec::from_iter(pids.iter().flat_map(|it| mount_table::devices_of(*it)));
+        let is_due = |it: &Mount| it.requested_at < since && devices.contains(&it.device);
+        if !self.table.lock().get(source).is_some_and(is_due) || self.save(source).await.is_err() {
+            return false;
+        }
+        let _guard = self.lock(source).await;
+        let is_still_due = self.table.lock().get(source).is_some_and(is_due);
+        let Some(mount) = is_still_due
+            .then(|| self.table.lock().remove(source))
+            .flatten()
+        else {
+            return false;
+        };
+        mount.keeper.stop(STOP_GRACE).await;
+        self.deaths.fetch_add(1, Ordering::Relaxed);
+        true
+    }
+
     /// Keeps the mount's users from becoming stale, although no container has it.
     pub fn renew(&self, source: &Source) {
         if let Some(mount) = self.table.lock().get_mut(source) {
@@ -508,7 +535,7 @@ impl Mounts {
         command.env("POLYFS_MOUNT_SYNC", method.unwrap_or_else(|| "auto".into()));
         let id = u128::from_str_radix(&crate::unique_id()?.replace('-', ""), 16)?;
         let id = MountId(u64::try_from(id % u128::from(u64::MAX))?);
-        if self.is_for_engine {
+        if self.is_for_engine && !source.is_read_only {
             command.env(MOUNT_ID_VARIABLE, id.0.to_string());
         }
         command.args(&settings.mount_flags).arg(&directory.path);

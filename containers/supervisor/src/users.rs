@@ -21,6 +21,10 @@ impl Users {
         }
     }
 
+    pub(crate) fn contains(&self, id: &str) -> bool {
+        self.0.iter().any(|(other, _)| other == id)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -33,7 +37,7 @@ impl Users {
         now: Instant,
         is_bound: impl FnOnce() -> bool,
     ) -> bool {
-        if self.0.iter().any(|(other, _)| other == id) {
+        if self.contains(id) {
             return true;
         }
         let is_starting = |(_, since): &(String, Instant)| now < *since + START_TIME_MAX;

@@ -27,6 +27,8 @@ pub struct VolumeInfo {
     metadata: String,
     /// The host whose session holds an exclusive volume.
     pub writer: Option<String>,
+    /// The hosts that have it mounted.
+    pub mounts: Vec<String>,
     /// Only [`find`] reports it, and only if it is known.
     origin: Option<Origin>,
 }

@@ -111,6 +111,50 @@ def check_obstacles() -> None:
     passed("`default` is filled only while empty, and not from a later empty backup")
 
 
+def check_stack() -> None:
+    cluster = Cluster(1)
+    names = ["blog_db", "shop_db", "shop_wal"]
+    trees = {name: cluster.create(name) for name in names}
+
+    def put(content: bytes) -> None:
+        for tree in trees.values():
+            tree.put("file", content)
+
+    def contents() -> list[bytes]:
+        found = [cluster.mount(name).get("file") for name in names]
+        for name in names:
+            cluster.unmount(name)
+        return found
+
+    put(b"first")
+    run("snapshot create shop_db,shop_wal@first")
+    first = backup("create shop_db,shop_wal target")["results"][0]["backup"]["id"]
+    put(b"second")
+    run(f"backup schedule target --keep 1s:9 --once {KEY}")
+    put(b"third")
+    backup("create shop_db target")
+    refused("restore target --stack shop", "volume shop_db is in use")
+    refused("restore target --stack sho", "no backup of a stack sho")
+    for name in names:
+        cluster.unmount(name)
+    run("snapshot restore shop_db,shop_wal@first")
+    assert contents() == [b"third", b"first", b"first"]
+    passed("one command snapshots two volumes, and one restores them")
+
+    run("volume remove shop_wal --now")
+    db, wal = backup("restore target --stack shop")["volumes"]
+    assert contents() == [b"third", b"second", b"second"] and not wal["previous"]
+    run("volume remove shop_db")
+    run(f"volume restore {db['previous']} --as shop_db")
+    assert contents() == [b"third", b"first", b"second"]
+    backup(f"restore target --stack shop --backup {first}")
+    assert contents() == [b"third", b"first", b"first"]
+    passed("a stack returns to one instant in place, which can be undone")
+    run("backup forget target")
+    assert not last_backups()
+    passed("one command forgets a target")
+
+
 def status() -> Any:
     return next(it for it in last_backups() if it["volume"] == "default")
 
@@ -216,4 +260,4 @@ def forget(target: str) -> None:
 
 
 if __name__ == "__main__":
-    main(check_disaster, check_obstacles, check_schedule)
+    main(check_disaster, check_obstacles, check_stack, check_schedule)

@@ -294,6 +294,18 @@ pub struct Extras {
     pub policy: Option<Policy>,
     /// Its Kubernetes claim.
     pub claim: Option<Claim>,
+    /// The volumes that were backed up with it. It is a frame of its own, which earlier releases ignore.
+    #[serde(skip)]
+    pub group: Option<Group>,
+}
+
+/// The volumes of one application whose snapshots were to be taken at one instant. Their snapshots share a nonce.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// The Docker stack, Compose project or Kubernetes namespace of the backup's own volume, if it is known.
+    pub stack: Option<String>,
+    /// Their names, including that of the backup's own volume. There are none if it was backed up alone by hand.
+    pub volumes: Vec<String>,
 }
 
 impl Default for Extras {
@@ -306,6 +318,7 @@ impl Default for Extras {
             exclude: Vec::new(),
             policy: None,
             claim: None,
+            group: None,
         }
     }
 }
@@ -479,11 +492,17 @@ impl Document for PackList {
 impl Document for Extras {
     fn write(&self, out: &mut Vec<u8>) {
         put(out, self);
+        if let Some(group) = &self.group {
+            put(out, group);
+        }
     }
 
     /// A later release may append frames.
     fn read(input: &mut &[u8]) -> Decoded<Self> {
-        take(&mut std::mem::take(input))
+        let input = &mut std::mem::take(input);
+        let mut extras: Self = take(input)?;
+        extras.group = take(input).ok();
+        Ok(extras)
     }
 }
 

@@ -38,7 +38,7 @@ pub use create::{Progress, create, create_with};
 pub use dump::dump;
 pub use error::Error;
 pub use exclude::Exclude;
-pub use format::{Extras, SnapshotId, Summary, VolumeOptions, exercise_decoders};
+pub use format::{Extras, Group, SnapshotId, Summary, VolumeOptions, exercise_decoders};
 pub use impact::Impact;
 pub use pins::{pin, pinned, unpin};
 pub use polyfs_transfer::snapshot::{Pending, SnapshotReader};

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use polyfs_access::snapshot;
 use polyfs_access::volume::{self, backups};
-use polyfs_backup::{Baseline, Error, Exclude, Extras, Progress, Repository, SnapshotId, Summary};
+use polyfs_backup::{
+    Baseline, Error, Exclude, Extras, Group, Progress, Repository, SnapshotId, Summary,
+};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::paths::real;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
@@ -25,11 +27,14 @@ use polyfs_schema::volume::backup::{
 };
 use serde_json::json;
 
+use super::group::{Applications, Taken};
 use super::snapshots::Snapshots;
 use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json};
 use crate::cluster::{self, ClusterAccess};
+use crate::snapshot::group::{blame, find_all};
 use crate::terminal::outcome::failure;
 use crate::terminal::passphrase;
+use crate::transfer::outage::Outages;
 use crate::transfer::reader::ClusterReader;
 use crate::transfer::{Session, outage, volume_options};
 
@@ -45,11 +50,60 @@ pub(super) fn run(options: &Create) -> Outcome {
     let site = Site::new(&options.location)?.limited(options.bandwidth);
     cluster::block_on(async {
         let access = cluster::reach(&options.location.common.cluster).await?;
-        let volume = volume::find(&access, &options.volume).await?;
+        let volumes = find_all(&access, &options.volume).await?;
+        let applications = Applications::fetch(&access, true).await;
         let mut runner = Runner::new(&site, &options.location, access, exclude)?;
         (runner.take_over, runner.read_all) = (options.take_over, options.read_all);
-        runner.back_up(&volume).await
+        if let [volume] = &volumes[..] {
+            return runner
+                .back_up(volume, applications.group(volume, &[]), None)
+                .await;
+        }
+        let mut taken = Taken::default();
+        let result = back_up_together(&mut runner, &applications, &volumes, &mut taken).await;
+        taken.discard(&runner.access).await;
+        result
     })
+}
+
+async fn back_up_together(
+    runner: &mut Runner<'_>,
+    applications: &Applications,
+    volumes: &[VolumeInfo],
+    taken: &mut Taken,
+) -> Outcome {
+    taken
+        .take(
+            runner,
+            applications,
+            volumes.iter().collect(),
+            &mut Outages::default(),
+        )
+        .await?;
+    for volume in volumes {
+        let error = match taken.0.get(&volume.id) {
+            Some(Ok(_)) => continue,
+            Some(Err(error)) => error.clone(),
+            None => SnapshotError::Unavailable,
+        };
+        return Err(blame(&[&volume.record.name], error));
+    }
+    let (mut results, mut lines) = (Vec::new(), Vec::new());
+    for volume in volumes {
+        let (group, snapshot) = (
+            applications.group(volume, volumes),
+            taken.0.remove(&volume.id),
+        );
+        let (json, text) = runner
+            .back_up(volume, group, snapshot.and_then(Result::ok))
+            .await?;
+        results.push(json);
+        lines.push(text);
+    }
+    Ok((
+        json!({ "done": true, "results": results }),
+        lines.join("\n"),
+    ))
 }
 
 pub(super) fn parse_excludes(patterns: &[String]) -> anyhow::Result<Vec<Exclude>> {
@@ -89,7 +143,7 @@ pub(super) async fn tracked(
 
 /// Makes backups on one target.
 pub(super) struct Runner<'a> {
-    site: &'a Site,
+    pub(super) site: &'a Site,
     location: &'a Location,
     pub(super) access: ClusterAccess,
     pub(super) signals: ShutdownSignals,
@@ -215,11 +269,19 @@ impl<'a> Runner<'a> {
             .await
     }
 
-    /// Makes a backup, and tells the master how that ended.
-    pub(super) async fn back_up(&mut self, volume: &VolumeInfo) -> Outcome {
-        let (summary, done, snapshot_prefix) = match self.attempt(volume).await {
+    /// Makes a backup of the snapshot `taken`, or else of a new one, and tells the master how that ended.
+    pub(super) async fn back_up(
+        &mut self,
+        volume: &VolumeInfo,
+        group: Group,
+        mut taken: Option<SnapshotInfo>,
+    ) -> Outcome {
+        let (summary, done, snapshot_prefix) = match self.attempt(volume, group, &mut taken).await {
             Ok(finished) => finished,
             Err(error) => {
+                if let Some(unused) = taken {
+                    let _left_to_the_next_backup = snapshot::remove(&self.access, unused.id).await;
+                }
                 self.report_failure(volume, &error).await;
                 return Err(error);
             }
@@ -313,6 +375,8 @@ impl<'a> Runner<'a> {
     async fn attempt(
         &mut self,
         volume: &VolumeInfo,
+        group: Group,
+        taken: &mut Option<SnapshotInfo>,
     ) -> anyhow::Result<(Summary, Progress, String)> {
         let (repository, access) = (self.connect().await?, &self.access.clone());
         tokio::select! {
@@ -324,13 +388,26 @@ impl<'a> Runner<'a> {
         // A failure here must leave no snapshot, since only the baseline shows which ones the next attempt may remove.
         let baseline = self.load_baseline(&repository, volume);
         let baseline = baseline.await?;
-        let (options, extras) = volume_options::read(access, volume).await?;
+        let (options, mut extras) = volume_options::read(access, volume).await?;
+        extras.group = Some(group).filter(|it| *it != Group::default());
         let snapshots = Snapshots::new(access, volume, &label(&self.site.target));
         self.release_other_repositories(&snapshots, volume, &prefix, baseline.has_backup())
             .await?;
-        let name = snapshots.new_name(&prefix);
+        // The target may have another repository than when the group's snapshots were taken.
+        let given = taken.take_if(|it| it.name.starts_with(&prefix));
+        anyhow::ensure!(
+            taken.is_none(),
+            "the target's repository has changed during the backups"
+        );
         // A snapshot waits for the volume's writers, which an outage blocks.
-        let take = async { Ok(snapshot::create(access, volume.id, &name).await?) };
+        let take = async {
+            match given {
+                Some(given) => Ok(given),
+                None => {
+                    Ok(snapshot::create(access, volume.id, &snapshots.new_name(&prefix)).await?)
+                }
+            }
+        };
         let taken = tokio::select! {
             taken = outage::guard(access, volume.id, take) => taken?,
             () = self.signals.wait() => return Err(Interrupted.into()),
@@ -345,7 +422,8 @@ impl<'a> Runner<'a> {
         snapshots.clean_up(&is_useless).await;
         // The session keeps the snapshot from being removed.
         let config = Session::config(&volume.record.name, true);
-        let session = Session::open(client::open_snapshot(access.clone(), config, name)).await?;
+        let opened = client::open_snapshot(access.clone(), config, taken.name.clone());
+        let session = Session::open(opened).await?;
         let summary = Summary::new(
             &volume.record.name,
             self.id_of(&taken),
@@ -476,36 +554,57 @@ fn is_of_series(snapshot: &SnapshotInfo, last: Option<&FinishedBackup>) -> bool 
     last.is_some_and(|it| snapshot.name.starts_with(&it.snapshot_prefix))
 }
 
-pub(super) async fn forget(name: &str, target: &OsStr, common: &CommonOptions) -> Outcome {
+/// Forgets the series of the volume `name` on a target, or else those of all volumes.
+pub(super) async fn forget(name: Option<&str>, target: &OsStr, common: &CommonOptions) -> Outcome {
     let access = &cluster::reach(&common.cluster).await?;
-    let volume = volume::find(access, name).await?;
+    let volumes = match name {
+        Some(name) => vec![volume::find(access, name).await?],
+        None => volume::list(access).await?,
+    };
+    let mut all = backups::list(access).await?;
     // `HOST:PATH` is no valid target, and is matched as typed.
-    let canonical = parse_target(target).ok().map(|it| label(&it));
-    let all = backups::list(access).await?.into_iter();
-    let mut series = all.filter(|it| it.key.volume == volume.id);
-    let found =
-        series.find(|it| *target == *it.key.target || canonical.as_ref() == Some(&it.key.target));
-    // A first backup that was killed has a snapshot, but no record.
-    let label = found.as_ref().map(|it| it.key.target.clone()).or(canonical);
-    let target = label.unwrap_or_else(|| target.to_string_lossy().into_owned());
-    let snapshots = Snapshots::new(access, &volume, &target);
-    let last = found.as_ref().and_then(|it| it.record.last.as_ref());
+    let typed = target.to_string_lossy().into_owned();
+    let target = match parse_target(target) {
+        Ok(parsed) if all.iter().all(|it| it.key.target != typed) => label(&parsed),
+        _ => typed,
+    };
+    all.retain(|it| it.key.target == target);
+    let mut count = 0;
+    for volume in volumes.iter().filter(|it| it.is_live()) {
+        let series = all.iter().find(|it| it.key.volume == volume.id);
+        count += usize::from(forget_series(access, volume, &target, series).await?);
+    }
+    let subject = name.map_or("the cluster".into(), |it| format!("volume {it}"));
+    if count == 0 {
+        let text = format!("{subject} has no backups on that target; see `polyfs status`");
+        return Err(failure("not_found", text));
+    }
+    let text = format!("the backups of {subject} on {target} are no longer tracked");
+    Ok((json!({ "done": true }), text))
+}
+
+/// Returns whether there was anything to forget. A first backup that was killed has a snapshot, but no record.
+async fn forget_series(
+    access: &ClusterAccess,
+    volume: &VolumeInfo,
+    target: &str,
+    series: Option<&BackupInfo>,
+) -> anyhow::Result<bool> {
+    let snapshots = Snapshots::new(access, volume, target);
+    let last = series.and_then(|it| it.record.last.as_ref());
     let is_ours = |it: &SnapshotInfo| snapshots.is_tagged(it) || is_of_series(it, last);
     match snapshots.remove(&is_ours).await {
-        Ok(0) if found.is_none() => {
-            let text = format!("volume {name} has no backups on that target; see `polyfs status`");
-            return Err(failure("not_found", text));
-        }
+        Ok(0) if series.is_none() => return Ok(false),
         Ok(_) => {}
         Err(error) if matches!(error.downcast_ref(), Some(SnapshotError::InUse { .. })) => {
+            let name = &volume.record.name;
             let text = format!("a backup of volume {name} is running; stop it first");
             return Err(failure("mounted", text));
         }
         Err(error) => return Err(error),
     }
-    let text = format!("the backups of volume {name} on {target} are no longer tracked");
-    let (volume, attempt) = (volume.id, None);
+    let (volume, target, attempt) = (volume.id, target.into(), None);
     let key = BackupKey { volume, target };
     backups::report(access, BackupEntry { key, attempt }).await?;
-    Ok((json!({ "done": true }), text))
+    Ok(true)
 }

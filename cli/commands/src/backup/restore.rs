@@ -15,6 +15,7 @@ use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::backup_options::Restore as Options;
 use polyfs_command_line::policy_flags::PolicyFlags;
 use polyfs_connect::client;
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::placement::ENCRYPTED;
 use polyfs_schema::pool::{Policy, Replicas};
@@ -92,6 +93,14 @@ impl Job {
         match self.extras.policy.clone().or(fallback) {
             Some(original) => Some(self.policy_flags.over(original)),
             None => self.policy_flags.for_new(is_exclusive),
+        }
+    }
+
+    /// Prefers the policy of the volume that it replaces, unless that would drop encryption.
+    pub(super) fn keep_policy(&mut self, current: Option<Policy>) {
+        let needs_encryption = self.policy().is_some_and(|it| it.is_encrypted());
+        if let Some(current) = current.filter(|it| it.is_encrypted() || !needs_encryption) {
+            self.extras.policy = Some(current);
         }
     }
 
@@ -254,7 +263,7 @@ async fn to_volume(
 ) -> anyhow::Result<()> {
     let access = &cluster::reach(&options.location.common.cluster).await?;
     access.await_level().await;
-    let staged = fill_staged(site, access, job, name, &mut signals::listen()?).await?;
+    let staged = fill_staged(site, access, job, (name, None), &mut signals::listen()?).await?;
     job.apply_options(access, &staged).await?;
     if name == job.summary().volume {
         job.apply_claim(access, &staged).await?;
@@ -262,17 +271,17 @@ async fn to_volume(
     publish(access, &staged, name).await
 }
 
-/// Returns a staged volume for `name` with the backup's files.
+/// Returns a staged volume for `name` with the backup's files. The name must be free, or that of the volume `replaced`.
 pub(super) async fn fill_staged(
     site: &Site,
     access: &ClusterAccess,
     job: &Arc<Job>,
-    name: &str,
+    (name, replaced): (&str, Option<VolumeId>),
     signals: &mut ShutdownSignals,
 ) -> anyhow::Result<VolumeInfo> {
     let nonce = job.restore.stream_id();
     loop {
-        let staged = stage(access, name, job, nonce).await?;
+        let staged = stage(access, (name, replaced), job, nonce).await?;
         let error = match fill(access, job, &staged, signals).await {
             Ok(Filled::Complete) => return Ok(staged),
             Ok(Filled::NotResumable) => {
@@ -302,7 +311,7 @@ pub(super) async fn fill_staged(
 /// exceeded.
 async fn stage(
     access: &ClusterAccess,
-    name: &str,
+    (name, replaced): (&str, Option<VolumeId>),
     job: &Job,
     nonce: u64,
 ) -> anyhow::Result<VolumeInfo> {
@@ -319,24 +328,25 @@ async fn stage(
         (Setting::Exclusive, true),
         (Setting::DeferredMetadata, true),
     ];
-    match (
-        volume::find(access, name).await,
-        volume::find(access, &staged_name).await,
-    ) {
-        (Ok(_), _) => return Err(exists()),
-        (Err(VolumeError::NotFound(_)), Ok(staged)) => {
-            if job
-                .policy_flags
-                .change(volume::policy::get(access, staged.id).await?)
-                .is_none()
-            {
-                return Ok(volume::configure(access, &staged, &choices).await?);
-            }
-        }
-        (Err(VolumeError::NotFound(_)), Err(VolumeError::NotFound(_))) => {}
-        (Err(VolumeError::NotFound(_)), Err(error)) | (Err(error), _) => return Err(error.into()),
+    if find(access, name)
+        .await?
+        .is_some_and(|it| Some(it.id) != replaced)
+    {
+        return Err(exists());
+    }
+    // Only a younger volume can replace another.
+    if let Some(staged) = find(access, &staged_name)
+        .await?
+        .filter(|it| Some(it.id) > replaced)
+        && job
+            .policy_flags
+            .change(volume::policy::get(access, staged.id).await?)
+            .is_none()
+    {
+        return Ok(volume::configure(access, &staged, &choices).await?);
     }
     match staging::discard_abandoned(access, name, &|_| {}).await {
+        Err(VolumeError::Exists(_)) if replaced.is_some() => {}
         Err(VolumeError::Exists(_)) => return Err(exists()),
         Err(VolumeError::Mounted { hosts, .. }) => {
             let text = format!(
@@ -349,6 +359,16 @@ async fn stage(
     }
     let staged = create_with_policy(access, &staged_name, job).await?;
     Ok(volume::configure(access, &staged, &choices).await?)
+}
+
+pub(super) async fn find(
+    access: &ClusterAccess,
+    name: &str,
+) -> Result<Option<VolumeInfo>, VolumeError> {
+    match volume::find(access, name).await {
+        Err(VolumeError::NotFound(_)) => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// Unless flags choose the policy, the parts that this cluster cannot meet are dropped with a warning. Encryption never is.

@@ -13,6 +13,7 @@ use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_command_line::backup_options::Restore as Options;
 use polyfs_command_line::policy_flags::PolicyFlags;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
 use polyfs_schema::volume::{VolumeError, VolumeInfo};
@@ -20,6 +21,7 @@ use polyfs_transfer::EntryPath;
 use serde_json::{Value, json};
 
 use super::create::{host_name, label};
+use super::instants::{self, Instants};
 use super::restore::{self, ACTION, Filled, Job};
 use super::{Interrupted, Outcome, Site, on_thread, to_json};
 use crate::cluster::{self, ClusterAccess};
@@ -27,18 +29,18 @@ use crate::terminal::outcome::{Failure, code, failure};
 use crate::transfer::problems;
 
 /// Every cluster has this volume, so it is filled in place.
-const DEFAULT: &str = "default";
+pub(super) const DEFAULT: &str = "default";
 /// The snapshot prefix in the record of a restored volume. No snapshot has it.
 const RESTORED: &str = "backup-restored/";
 
-struct Restorer<'a> {
+pub(super) struct Restorer<'a> {
     site: &'a Site,
     policy: &'a PolicyFlags,
     repository: Arc<Repository>,
     /// The volumes that get their claims back.
     claimed: BTreeSet<String>,
-    access: ClusterAccess,
-    signals: ShutdownSignals,
+    pub(super) access: ClusterAccess,
+    pub(super) signals: ShutdownSignals,
     is_json: bool,
 }
 
@@ -52,6 +54,10 @@ pub(super) fn run(options: &Options) -> Outcome {
         return Err(failed(Error::NoBackup(String::new())));
     }
     let claims = repository.claim_names(&listing.backups).map_err(failed)?;
+    let group_of = |it: &Summary| instants::group_of(&repository, it);
+    let chosen = Instants::new(&listing.backups, &group_of)
+        .of_all()
+        .map_err(failed)?;
     let (mut rows, mut codes) = (Vec::new(), Vec::new());
     for id in &listing.damaged {
         output::notice(&format!(
@@ -60,18 +66,9 @@ pub(super) fn run(options: &Options) -> Outcome {
         codes.push("damaged");
     }
     cluster::block_on(async {
-        let mut restorer = Restorer {
-            site: &site,
-            policy: &options.policy,
-            repository: Arc::clone(&repository),
-            claimed: last_holders(&listing.backups, &claims),
-            access: cluster::reach(&location.common.cluster).await?,
-            signals: signals::listen()?,
-            is_json: location.common.json,
-        };
-        restorer.access.await_level().await;
-        for series in listing.backups.chunk_by(|a, b| a.volume == b.volume) {
-            let backup = choose(series);
+        let claimed = last_holders(&listing.backups, &claims);
+        let mut restorer = Restorer::new(&site, options, &repository, claimed).await?;
+        for backup in chosen {
             let result = restorer.restore(backup).await;
             codes.extend(result.as_ref().err().map(code));
             rows.push(restorer.report(backup, result)?);
@@ -98,23 +95,16 @@ pub(super) fn run(options: &Options) -> Outcome {
 fn occupied(name: &str) -> anyhow::Error {
     let remedy = if name == DEFAULT { "empty" } else { "remove" };
     let text = format!(
-        "it already exists, and was left as it is; {remedy} it, or run `polyfs backup restore TARGET --volume {name} --to-volume NEW`"
+        "it already exists, and was left as it is; {remedy} it, replace it with `polyfs backup restore TARGET --stack STACK`, or run `polyfs backup restore TARGET --volume {name} --to-volume NEW`"
     );
     failure("exists", text)
 }
 
-/// The newest backup of the last cluster in which the volume had files. A new cluster may have backed it up empty.
-fn choose(series: &[Summary]) -> &Summary {
-    let filled = series.iter().rfind(|it| it.entries > 1);
-    let cluster = filled.map(|it| it.snapshot.cluster);
-    let newest = series
-        .iter()
-        .rfind(|it| cluster.is_none_or(|id| id == it.snapshot.cluster));
-    newest.expect("a series has a backup")
-}
-
 /// A claim that was deleted and created again belongs to the volume with its newest backup.
-fn last_holders(backups: &[Summary], claims: &BTreeMap<String, String>) -> BTreeSet<String> {
+pub(super) fn last_holders(
+    backups: &[Summary],
+    claims: &BTreeMap<String, String>,
+) -> BTreeSet<String> {
     let mut by_age = Vec::from_iter(backups);
     by_age.sort_by_key(|it| it.created);
     let holders = by_age
@@ -123,15 +113,36 @@ fn last_holders(backups: &[Summary], claims: &BTreeMap<String, String>) -> BTree
     BTreeMap::from_iter(holders).into_values().collect()
 }
 
-impl Restorer<'_> {
+impl<'a> Restorer<'a> {
+    pub(super) async fn new(
+        site: &'a Site,
+        options: &'a Options,
+        repository: &Arc<Repository>,
+        claimed: BTreeSet<String>,
+    ) -> anyhow::Result<Self> {
+        let common = &options.location.common;
+        let access = cluster::reach(&common.cluster).await?;
+        access.await_level().await;
+        Ok(Self {
+            site,
+            policy: &options.policy,
+            repository: Arc::clone(repository),
+            claimed,
+            access,
+            signals: signals::listen()?,
+            is_json: common.json,
+        })
+    }
+
     /// Returns false if an earlier command has restored it.
     async fn restore(&mut self, backup: &Summary) -> anyhow::Result<bool> {
         let (access, name) = (&self.access.clone(), backup.volume.as_str());
         let existing = match volume::find(access, name).await {
             Err(VolumeError::NotFound(_)) => {
-                let job = self.prepare(backup).await?;
+                let job = self.prepare(backup, None).await?;
                 let staged =
-                    restore::fill_staged(self.site, access, &job, name, &mut self.signals).await?;
+                    restore::fill_staged(self.site, access, &job, (name, None), &mut self.signals)
+                        .await?;
                 self.finish(&job, &staged).await?;
                 restore::publish(access, &staged, name).await?;
                 return problems::conclude(&job.problems, "restored").map(|()| true);
@@ -148,7 +159,7 @@ impl Restorer<'_> {
             None if name != DEFAULT => return Err(occupied(name)),
             _ => {}
         }
-        let job = self.prepare(backup).await?;
+        let job = self.prepare(backup, None).await?;
         let current = volume::policy::get(access, existing.id)
             .await?
             .unwrap_or_default();
@@ -175,7 +186,12 @@ impl Restorer<'_> {
         problems::conclude(&job.problems, "restored").map(|()| true)
     }
 
-    async fn prepare(&mut self, backup: &Summary) -> anyhow::Result<Arc<Job>> {
+    /// `current` is the policy of a volume that the backup replaces.
+    pub(super) async fn prepare(
+        &mut self,
+        backup: &Summary,
+        current: Option<Policy>,
+    ) -> anyhow::Result<Arc<Job>> {
         let (repository, id, is_json) = (
             Arc::clone(&self.repository),
             backup.id.clone(),
@@ -184,14 +200,16 @@ impl Restorer<'_> {
         let policy = self.policy.clone();
         let prepare = move || {
             let restore = Restore::prepare(&repository, Some(&id), None, EntryPath::default())?;
-            Job::new(repository, restore, policy, is_json).map(Arc::new)
+            let mut job = Job::new(repository, restore, policy, is_json)?;
+            job.keep_policy(current);
+            Ok(Arc::new(job))
         };
         let job = on_thread(&mut self.signals, prepare).await?;
         job.map_err(|error| self.site.failure(ACTION, &error))
     }
 
     /// Gives a filled volume its options, and records it as restored unless it lacks files.
-    async fn finish(&self, job: &Job, volume: &VolumeInfo) -> anyhow::Result<()> {
+    pub(super) async fn finish(&self, job: &Job, volume: &VolumeInfo) -> anyhow::Result<()> {
         if self.claimed.contains(&job.summary().volume) {
             job.apply_claim(&self.access, volume).await?;
         }
@@ -225,7 +243,11 @@ impl Restorer<'_> {
     }
 
     /// Prints one volume's result, and returns it as JSON. Fails if the command was interrupted.
-    fn report(&self, backup: &Summary, result: anyhow::Result<bool>) -> anyhow::Result<Value> {
+    pub(super) fn report(
+        &self,
+        backup: &Summary,
+        result: anyhow::Result<bool>,
+    ) -> anyhow::Result<Value> {
         let (name, id) = (&backup.volume, &backup.id);
         let mut row = json!({ "volume": name, "backup": to_json(backup), "state": "failed" });
         match result {

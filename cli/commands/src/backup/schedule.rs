@@ -6,14 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use polyfs_access::snapshot;
 use polyfs_access::volume::identity::Identities;
 use polyfs_access::volume::{self, staging};
-use polyfs_backup::{Error, PruneOptions, Repository, Retention};
+use polyfs_backup::{Error, Group, PruneOptions, Repository, Retention};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::output::{self, Usage};
 use polyfs_command_line::backup_options::ScheduleBackups;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use serde::Serialize;
@@ -21,6 +23,7 @@ use serde_json::json;
 
 use super::bearers::Bearers;
 use super::create::{Runner, clip, parse_excludes, tracked};
+use super::group::{Applications, Taken};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
 use crate::cluster::{self, rejection};
 use crate::terminal::outcome::{code, failure};
@@ -313,29 +316,100 @@ impl Scheduler<'_> {
         Ok(chosen)
     }
 
-    /// A failure takes time, so the volumes that are unavailable or have failed before come last.
+    /// Backs up the volumes that are due at one instant. The other volumes of their applications join them.
     async fn back_up_due(&mut self, volumes: &[VolumeInfo], period: i64) -> anyhow::Result<()> {
-        let mut due = VecDeque::from_iter(volumes.iter().filter(|it| {
-            self.attempts.get(&it.id).is_none_or(|last| {
-                last.period != period
-                    || last.name != it.record.name
-                    || last.retry_at.is_some_and(|at| at <= Instant::now())
-            })
-        }));
-        let (mut outages, mut needs_order) = (Outages::default(), !due.is_empty());
-        loop {
-            if needs_order {
-                outages.refresh(&self.runner.access).await;
-                let rank = |it: &&VolumeInfo| (outages.contains(it.id), self.awaits_retry(it.id));
-                due.make_contiguous().sort_by_key(rank);
-            }
-            let Some(volume) = due.pop_front() else {
-                return Ok(());
-            };
-            self.back_up(volume, period, &outages).await?;
-            // A node that has just failed may hold other volumes too.
-            needs_order = self.awaits_retry(volume.id) && !outages.contains(volume.id);
+        let (mut due, covered_at) = self.find_due(volumes, period).await?;
+        if due.is_empty() {
+            return Ok(());
         }
+        let (access, mut outages) = (&self.runner.access.clone(), Outages::default());
+        access.await_level().await;
+        outages.refresh(access).await;
+        let applications = Applications::fetch(access, !self.options.volume.is_empty()).await;
+        // Below feature level 11, each volume has an instant of its own.
+        let together = if snapshot::has_groups(access) {
+            volumes
+        } else {
+            &[]
+        };
+        let available = || due.iter().filter(|it| !outages.contains(it.id));
+        let keys = BTreeSet::from_iter(available().map(|it| applications.key(it)));
+        let was_interrupted =
+            covered_at.is_some() && available().any(|it| it.record.created < covered_at);
+        let joining = Vec::from_iter(together.iter().filter(|it| {
+            (was_interrupted || keys.contains(applications.key(it)))
+                && due.iter().all(|other| other.id != it.id)
+        }));
+        due.extend(joining);
+
+        let mut taken = Taken::default();
+        let result = async {
+            if due.len() > 1 && !together.is_empty() {
+                let result = taken
+                    .take(&mut self.runner, &applications, due.clone(), &mut outages)
+                    .await;
+                // Each backup meets and reports any other failure.
+                result.or_else(|error| {
+                    if error.is::<Interrupted>() {
+                        Err(error)
+                    } else {
+                        Ok(())
+                    }
+                })?;
+            }
+            let (mut due, mut needs_order) = (VecDeque::from(due), true);
+            loop {
+                // A failure takes time, so the volumes that are unavailable or have failed before come last.
+                if needs_order {
+                    outages.refresh(access).await;
+                    let rank =
+                        |it: &&VolumeInfo| (outages.contains(it.id), self.awaits_retry(it.id));
+                    due.make_contiguous().sort_by_key(rank);
+                }
+                let Some(volume) = due.pop_front() else {
+                    return Ok(());
+                };
+                let group = applications.group(volume, together);
+                self.back_up(volume, period, (group, &mut taken), &outages)
+                    .await?;
+                // A node that has just failed may hold other volumes too.
+                needs_order = self.awaits_retry(volume.id) && !outages.contains(volume.id);
+            }
+        };
+        let result = result.await;
+        taken.discard(access).await;
+        result
+    }
+
+    /// Also returns the time of the backups that a process before this one has made in the period, if it has.
+    async fn find_due<'v>(
+        &mut self,
+        volumes: &'v [VolumeInfo],
+        period: i64,
+    ) -> anyhow::Result<(Vec<&'v VolumeInfo>, Option<Timestamp>)> {
+        let (mut due, mut newest) = (Vec::new(), None);
+        for volume in volumes {
+            let is_due = self.attempts.get(&volume.id).is_none_or(|last| {
+                last.period != period
+                    || last.name != volume.record.name
+                    || last.retry_at.is_some_and(|at| at <= Instant::now())
+            });
+            if !is_due {
+                continue;
+            }
+            match self.covered_at(volume, period).await {
+                Ok(None) => due.push(volume),
+                Ok(covered) => {
+                    newest = newest.max(covered);
+                    self.record(volume, period, false);
+                }
+                Err(error) => {
+                    self.runner.report_failure(volume, &error).await;
+                    self.conclude(volume, period, Err(error))?;
+                }
+            }
+        }
+        Ok((due, newest))
     }
 
     fn awaits_retry(&self, volume: VolumeId) -> bool {
@@ -347,37 +421,57 @@ impl Scheduler<'_> {
         &mut self,
         volume: &VolumeInfo,
         period: i64,
+        (group, taken): (Group, &mut Taken),
         outages: &Outages,
     ) -> anyhow::Result<()> {
-        let is_covered = match self.is_covered(volume, period).await {
-            Ok(false) => (outages
-                .fail_if_overdue(&self.runner.access, volume.id)
-                .await)
-                .map(|()| false),
-            other => other,
+        let snapshot = match outages
+            .fail_if_overdue(&self.runner.access, volume.id)
+            .await
+        {
+            Ok(()) => taken.0.remove(&volume.id).transpose().map_err(Into::into),
+            Err(error) => Err(error),
         };
-        let result = match is_covered {
-            Ok(true) => None,
-            Ok(false) => Some(self.runner.back_up(volume).await),
+        let is_apart = matches!(snapshot, Ok(None)) && group.volumes.len() > 1;
+        let result = match snapshot {
+            Ok(snapshot) => self.runner.back_up(volume, group, snapshot).await,
             Err(error) => {
                 self.runner.report_failure(volume, &error).await;
-                Some(Err(error))
+                Err(error)
             }
         };
-        let has_failed = matches!(result, Some(Err(_)));
-        let retry_at = has_failed.then(|| Instant::now() + RETRY_PAUSE);
-        let previous = self.attempts.insert(
-            volume.id,
-            Attempt {
-                name: volume.record.name.clone(),
-                period,
-                retry_at,
-            },
-        );
-        let is_retry = previous.is_some_and(|it| it.period == period);
-        let Some(result) = result else { return Ok(()) };
+        let is_apart = is_apart && result.is_ok();
+        self.conclude(volume, period, result)?;
+        if is_apart {
+            self.has_failed = true;
+            self.record(volume, period, true);
+            output::notice(&format!(
+                "warning: the backup of volume {} is not of the same instant as the others, and must be repeated",
+                volume.record.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether it is not the period's first attempt.
+    fn record(&mut self, volume: &VolumeInfo, period: i64, needs_retry: bool) -> bool {
+        let attempt = Attempt {
+            name: volume.record.name.clone(),
+            period,
+            retry_at: needs_retry.then(|| Instant::now() + RETRY_PAUSE),
+        };
+        let previous = self.attempts.insert(volume.id, attempt);
+        previous.is_some_and(|it| it.period == period)
+    }
+
+    fn conclude(
+        &mut self,
+        volume: &VolumeInfo,
+        period: i64,
+        result: Outcome,
+    ) -> anyhow::Result<()> {
+        let is_retry = self.record(volume, period, result.is_err());
         // Only a prune frees a full target, or removes a damaged list of packs.
-        if !has_failed || !is_retry {
+        if result.is_ok() || !is_retry {
             self.maintain_at = Some(Instant::now());
         }
         self.print(Task::Backup(&volume.record.name), result)
@@ -390,6 +484,13 @@ impl Scheduler<'_> {
         let given = volumes.iter().filter(|it| {
             !self.renamed.contains(&it.id) || self.options.volume.contains(&it.record.name)
         });
+        // While a volume fails, the rest of its application keeps the backups that are of one instant with its last.
+        let applications =
+            Applications::fetch(&self.runner.access, !self.options.volume.is_empty()).await;
+        let failing = volumes.iter().filter(|it| self.awaits_retry(it.id));
+        let failing = BTreeSet::from_iter(failing.map(|it| applications.key(it)));
+        let given =
+            given.filter(|it| self.awaits_retry(it.id) || !failing.contains(applications.key(it)));
         let names = Vec::from_iter(given.map(|it| it.record.name.clone()));
         // Without names, the rules would apply to every volume in the repository.
         if !names.is_empty() {
@@ -446,19 +547,23 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Whether a process before this one has made the period's backup.
-    async fn is_covered(&mut self, volume: &VolumeInfo, period: i64) -> anyhow::Result<bool> {
+    /// The time of the period's backup, if a process before this one has made it.
+    async fn covered_at(
+        &mut self,
+        volume: &VolumeInfo,
+        period: i64,
+    ) -> anyhow::Result<Option<Timestamp>> {
         if self.attempts.contains_key(&volume.id) {
-            return Ok(false);
+            return Ok(None);
         }
         let (repository, name) = (self.runner.connect().await?, volume.record.name.clone());
         let newest = self.runner.call(move || repository.newest(&name)).await?;
-        let is_covered = newest.is_some_and(|it| {
+        let covering = newest.filter(|it| {
             (it.snapshot.cluster, it.snapshot.era.volume)
                 == (self.runner.access.cluster(), volume.id)
                 && self.interval.period(it.created) == period
         });
-        if is_covered {
+        if covering.is_some() {
             // A restart must not hide a failed prune or verification, so it repeats them.
             let mut series = tracked(&self.runner.access, &self.site.target)
                 .await?
@@ -472,7 +577,7 @@ impl Scheduler<'_> {
             // From now on, the master expects backups at this interval.
             self.runner.report(volume, None, error).await;
         }
-        Ok(is_covered)
+        Ok(covering.map(|it| it.created))
     }
 
     async fn prune(&mut self, volumes: Vec<String>) -> Outcome {

@@ -1,12 +1,13 @@
 //! `polyfs docker`: the volume plugin, its agent, and the commands that maintain a host.
 
+mod migrate;
 mod options;
 mod rotate;
 
 use anyhow::{Context as _, bail};
 use polyfs_cli_support::output;
 use polyfs_command_line::data_options::HostStorage;
-use polyfs_command_line::docker_options::{Agent, DockerCommand};
+use polyfs_command_line::docker_options::{Agent, DockerCommand, Uninstall};
 use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_docker::{agent, plugin, uninstall};
@@ -23,10 +24,8 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
     match command {
         DockerCommand::Agent(options) => agent::run(&config(options, credentials)),
         DockerCommand::Plugin => plugin::run(),
-        DockerCommand::Uninstall(engine) => match uninstall(&engine.docker_socket)? {
-            Some(dir) => output::print(&format!("removed the plugin; its data remains in {dir}")),
-            None => output::print("the plugin is not installed"),
-        },
+        DockerCommand::Uninstall(options) => run_uninstall(&options),
+        DockerCommand::Migrate(options) => block_on(migrate::run(&local_host()?, &options)),
         DockerCommand::Stop => {
             let host = local_host()?;
             block_on(maintenance::stop(&host, &host.maintain()?))?;
@@ -62,6 +61,23 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
         DockerCommand::ApplyOptions => block_on(options::run(&local_host()?)),
         DockerCommand::TaskRequest { request } => block_on(task_request(&request)),
     }
+}
+
+fn run_uninstall(options: &Uninstall) -> anyhow::Result<()> {
+    let Some(left) = uninstall(&options.engine.docker_socket, options.force)? else {
+        return output::print("the plugin is not installed");
+    };
+    output::print(&format!(
+        "removed the plugin; its data remains in {}",
+        left.dir
+    ))?;
+    if !left.remembered.is_empty() {
+        bail!(
+            "the plugin did not respond, so Docker may refuse these names for other volumes until you install and uninstall PolyFS again: {}",
+            Vec::from_iter(left.remembered).join(", ")
+        );
+    }
+    Ok(())
 }
 
 async fn task_request(json: &str) -> anyhow::Result<()> {

@@ -65,6 +65,18 @@ impl Outages {
         self.0 = current.map(since).collect();
     }
 
+    /// Refreshes until each of these volumes is available, or has had the time that [`check`] gives it.
+    pub(crate) async fn settle(&mut self, access: &ClusterAccess, volumes: &[VolumeId]) {
+        loop {
+            self.refresh(access).await;
+            let mut begun = volumes.iter().filter_map(|it| self.0.get(it));
+            if begun.all(|since| since.elapsed() >= EARLY_TIMEOUT) {
+                return;
+            }
+            sleep(EARLY_TIMEOUT / 10).await;
+        }
+    }
+
     pub(crate) fn contains(&self, volume: VolumeId) -> bool {
         self.0.contains_key(&volume)
     }

@@ -2,8 +2,9 @@
 //!
 //! `polyfs volume remove` checks this when the plugin runs it, because the plugin's process may be of an earlier release.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use polyfs_access::hosts;
@@ -25,6 +26,7 @@ use crate::terminal::outcome::failure;
 
 /// The host name in the reports that a swarm's managers share. No host can have it.
 pub(crate) const SWARM_NAME: &str = "(swarm)";
+const ELECTION_TIME: Duration = Duration::from_secs(12);
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The managers report a new or removed service within this time.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
@@ -32,21 +34,47 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 pub(crate) type Reports = Vec<(Reporter, HostReport)>;
 
 pub(crate) async fn reports(access: &ClusterAccess) -> Result<Reports, VolumeError> {
-    match hosts::request(access, HostRequest::List).await {
-        Some(HostReply::Hosts(reports)) => Ok(reports),
-        _ => Err(VolumeError::Unavailable),
+    let deadline = Instant::now() + ELECTION_TIME;
+    loop {
+        match hosts::request(access, HostRequest::List).await {
+            Some(HostReply::Hosts(reports)) => return Ok(reports),
+            None if Instant::now() < deadline => {}
+            _ => return Err(VolumeError::Unavailable),
+        }
     }
 }
 
-/// A service that names the volume.
-pub(crate) fn service_of<'a>(reports: &'a Reports, name: &str) -> Option<&'a String> {
-    let mut notes = reports.iter().flat_map(|(_, report)| &report.problems);
-    notes.find_map(|note| match note {
+/// The services that name the volume.
+pub(crate) fn services_of<'a>(reports: &'a Reports, name: &str) -> BTreeSet<&'a String> {
+    let notes = reports.iter().flat_map(|(_, report)| &report.problems);
+    let services = notes.filter_map(|note| match note {
         HostProblem::ServiceVolume { volume, service } if names_volume(volume, name) => {
             Some(service)
         }
         _ => None,
+    });
+    services.collect()
+}
+
+/// One of them.
+pub(crate) fn service_of<'a>(reports: &'a Reports, name: &str) -> Option<&'a String> {
+    services_of(reports, name).pop_first()
+}
+
+/// Each local Docker volume that has files, with its host.
+pub(crate) fn local_volumes(reports: &Reports) -> impl Iterator<Item = (&String, &String)> {
+    reports.iter().flat_map(|(_, report)| {
+        report.problems.iter().filter_map(|note| match note {
+            HostProblem::LocalVolume(volume) => Some((volume, &report.name)),
+            _ => None,
+        })
     })
+}
+
+/// The hosts on which a local Docker volume of this name has files.
+pub(crate) fn local_copies(reports: &Reports, name: &str) -> Vec<String> {
+    let copies = local_volumes(reports).filter(|(volume, _)| *volume == name);
+    copies.map(|(_, host)| host.clone()).collect()
 }
 
 pub(crate) async fn check(access: &ClusterAccess, name: &str) -> Result<()> {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use polyfs_access::placement::{self, Outage};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_cli_support::format::{bytes, table, utc};
+use polyfs_cli_support::output;
+use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::volume::VolumeInfo;
 
@@ -15,6 +17,7 @@ use crate::volume::space::incomplete_note;
 
 /// The state that is shown for a volume whose data cannot be read.
 pub(super) const UNAVAILABLE: &str = "unavailable";
+const REMOVED_NOTES_MAX: usize = 5;
 
 pub(super) async fn to_table(access: &ClusterAccess, listing: &Listing) -> String {
     let outages = match listing.volumes.iter().any(|it| it.id.follows_a_pool()) {
@@ -22,6 +25,35 @@ pub(super) async fn to_table(access: &ClusterAccess, listing: &Listing) -> Strin
         false => BTreeMap::new(),
     };
     render(listing, &outages)
+}
+
+/// Names the volumes that were removed last, with the commands that bring them back. Scripts read standard output.
+pub(super) fn note_removed(volumes: &[VolumeInfo]) {
+    let removed = volumes
+        .iter()
+        .filter_map(|it| Some((it.record.phase.purge_at()?, it)));
+    let mut removed = Vec::from_iter(removed);
+    removed.sort_by_key(|it| std::cmp::Reverse(it.0));
+    for (until, VolumeInfo { id, record, .. }) in removed.iter().take(REMOVED_NOTES_MAX) {
+        let (name, label) = (&record.name, record.label(*id));
+        let new_name = match volumes
+            .iter()
+            .any(|it| it.is_live() && it.record.name == *name)
+        {
+            true => format!(" --as {name:.200}.old-{}", id.0),
+            false => String::new(),
+        };
+        output::notice(&format!(
+            "note: volume {name} is removed; `polyfs volume restore {label}{new_name}` brings it back until {}",
+            utc(*until)
+        ));
+    }
+    if removed.len() > REMOVED_NOTES_MAX {
+        output::notice(&format!(
+            "note: `polyfs volume list --all` shows all {} removed volumes",
+            removed.len()
+        ));
+    }
 }
 
 fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, Outage>) -> String {
@@ -57,6 +89,10 @@ fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, 
     let mut all_headers = headers.clone();
     all_headers.extend(shows_claim.then_some("claim"));
     all_headers.extend(shows_timeout.then_some("timeout"));
+    let timeout_column = all_headers.len() - 1;
+    let services = |record| settings.services(record).unwrap_or_default().join(", ");
+    let shows_services = volumes.iter().any(|it| !services(&it.record).is_empty());
+    all_headers.extend(shows_services.then_some("services"));
     let mut table = table(&all_headers);
     for VolumeInfo {
         id,
@@ -99,8 +135,12 @@ fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, 
         row.resize(headers.len(), String::new());
         row.extend(settings.claims.get(id).map(|it| it.name.clone()));
         if shows_timeout {
-            row.resize(all_headers.len() - 1, String::new());
+            row.resize(timeout_column, String::new());
             row.push(settings.timeout_text(*id).unwrap_or("default".into()));
+        }
+        if shows_services {
+            row.resize(all_headers.len() - 1, String::new());
+            row.push(escaped(&services(record)).to_string());
         }
         table.add_row(row);
     }

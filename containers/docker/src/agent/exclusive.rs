@@ -105,7 +105,7 @@ impl Enforcer {
     }
 }
 
-/// A container with PolyFS volumes.
+/// A container that can write to PolyFS volumes.
 struct User {
     id: String,
     volumes: Vec<String>,
@@ -113,7 +113,7 @@ struct User {
 
 impl User {
     fn of(container: &Container) -> Option<Self> {
-        let (id, volumes) = (container.id.clone(), container.volumes());
+        let (id, volumes) = (container.id.clone(), container.writable_volumes());
         (!volumes.is_empty()).then_some(Self { id, volumes })
     }
 

@@ -12,10 +12,12 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::missing_agents::MissingAgents;
+use crate::control::{self, Request};
 use crate::declared::SWARM_CHECK;
 use crate::engine::Docker;
 use crate::host_dir::{Entry, HostDir};
 use crate::lifecycle::Lifecycle;
+use crate::local_volumes::{self, STRANDED_INFIX};
 use crate::{command, stranded, unshadow};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
@@ -24,6 +26,8 @@ const SEND_INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(25);
 /// The master refuses a large report. Further directories appear as these are removed.
 const STRANDED_MAX: usize = 20;
+/// Those with the name of a cluster volume come first.
+const LOCAL_VOLUMES_MAX: usize = 200;
 const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
 
 pub(super) struct HostReporter {
@@ -110,11 +114,7 @@ impl HostReporter {
 
     async fn survey(&mut self, has_stale_secret: bool) -> Result<HostReport> {
         let (mut report, is_manager) = self.identify().await?;
-        for volume in unshadow::shadowing_volumes(&self.docker, &self.dir).await? {
-            report
-                .problems
-                .push(HostProblem::ShadowedVolume(volume.name));
-        }
+        report.problems = self.local_volumes().await?;
         report
             .problems
             .extend(has_stale_secret.then_some(HostProblem::StaleSecret));
@@ -135,6 +135,40 @@ impl HostReporter {
             report.missing_agents = missing.ok();
         }
         Ok(report)
+    }
+
+    /// A volume counts as having files unless the plugin reports that it has none.
+    async fn local_volumes(&self) -> Result<Vec<HostProblem>> {
+        let (all, names) = (
+            local_volumes::list(&self.docker).await?,
+            unshadow::cluster_names(&self.dir)?,
+        );
+        let survey = control::call(&self.dir, &Request::survey()).await.ok();
+        let empty = survey
+            .and_then(|it| it.survey)
+            .unwrap_or_default()
+            .empty_local_volumes;
+        let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        for volume in all {
+            if names.contains(&volume.name) {
+                problems.push(HostProblem::ShadowedVolume(volume.name.clone()));
+            }
+            match empty.contains(&volume.name) {
+                true => {}
+                false if volume.name.contains(STRANDED_INFIX) => {
+                    problems.push(HostProblem::StrandedFiles(volume.mountpoint));
+                }
+                false => notes.push(volume.name),
+            }
+        }
+        notes.sort_by_key(|it| !names.contains(it));
+        problems.extend(
+            notes
+                .into_iter()
+                .take(LOCAL_VOLUMES_MAX)
+                .map(HostProblem::LocalVolume),
+        );
+        Ok(problems)
     }
 
     fn log_new_problems(&self, new: &HostReport) {

@@ -208,7 +208,7 @@ impl Starter {
         let containers = self.docker.all_containers().await?;
         tasks.retain(|_, task| !task.is_finished());
         for container in containers {
-            let volumes = container.volumes();
+            let volumes = container.writable_volumes();
             let is_candidate = is_candidate(&container);
             let id = container.id;
             removed.remove(&id);

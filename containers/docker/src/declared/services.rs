@@ -1,6 +1,6 @@
 //! Reads the volumes and options in the services of a swarm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -46,7 +46,7 @@ fn read(swarm: &str, services: &Value) -> Survey {
     let mut services = Vec::from_iter(services.as_array().into_iter().flatten());
     services.sort_by_key(|it| it["Spec"]["Name"].as_str());
     let (mut users, mut declared) = (BTreeMap::new(), BTreeMap::new());
-    let mut listed = Vec::new();
+    let (mut listed, mut other_services) = (Vec::new(), BTreeSet::new());
     for service in services {
         let spec = &service["Spec"];
         let name = spec["Name"].as_str().unwrap_or_default();
@@ -59,7 +59,13 @@ fn read(swarm: &str, services: &Value) -> Survey {
         }));
         for (template, options) in mounted(mounts) {
             let volume = template.replace(' ', "").replace("{{.Service.Name}}", name);
-            users.entry(volume.clone()).or_insert_with(|| name.into());
+            if *users
+                .entry(volume.clone())
+                .or_insert_with(|| name.to_owned())
+                != name
+            {
+                other_services.insert((volume.clone(), name.into()));
+            }
             let Some(options) = options else { continue };
             let merged = declared.entry(volume.clone()).or_insert_with(|| Declared {
                 volume,
@@ -79,6 +85,7 @@ fn read(swarm: &str, services: &Value) -> Survey {
         reporter: Some(format!("swarm/{swarm}")),
         declared: declared.into_values().collect(),
         services: Some(users),
+        other_services,
         swarm: Some((swarm.into(), listed)),
     }
 }
@@ -131,6 +138,7 @@ mod tests {
             panic!("{survey:?}")
         };
         assert_eq!((db.time_ms, db.options["snapshot-limit"].len()), (1500, 2));
+        assert_eq!(survey.other_services, [("db".into(), "b".into())].into());
         let users = survey.services.unwrap();
         let is_named = |volume| users.keys().any(|it| names_volume(it, volume));
         assert_eq!(["db", "c-12"].map(is_named), [true; 2]);

@@ -58,6 +58,8 @@ pub(crate) struct Container {
 pub(crate) struct MountPoint {
     pub(crate) name: String,
     pub(crate) driver: String,
+    #[serde(rename = "RW")]
+    pub(crate) is_writable: bool,
 }
 
 /// An inspected container.
@@ -125,6 +127,7 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     pub(crate) driver: String,
     pub(crate) mountpoint: String,
+    pub(crate) labels: Strings,
     pub(crate) options: Strings,
 }
 
@@ -291,9 +294,18 @@ impl Container {
 
     /// The names of its PolyFS volumes.
     pub(crate) fn volumes(&self) -> Vec<String> {
+        self.our_mounts().map(|it| it.name.clone()).collect()
+    }
+
+    /// Those of [`Self::volumes`] that it can write to.
+    pub(crate) fn writable_volumes(&self) -> Vec<String> {
+        let writable = self.our_mounts().filter(|it| it.is_writable);
+        writable.map(|it| it.name.clone()).collect()
+    }
+
+    fn our_mounts(&self) -> impl Iterator<Item = &MountPoint> {
         let mounts = self.mounts.iter();
-        let ours = mounts.filter(|it| it.driver.trim_end_matches(":latest") == PLUGIN);
-        ours.map(|it| it.name.clone()).collect()
+        mounts.filter(|it| it.driver.trim_end_matches(":latest") == PLUGIN)
     }
 }
 

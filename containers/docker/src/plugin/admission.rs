@@ -4,18 +4,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
+use polyfs_schema::host::HostReport;
 use polyfs_supervisor::mounts::{Mounts, Source};
 use polyfs_supervisor::volumes::Failure;
 use tokio::time::{sleep, timeout_at};
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Volume};
 use super::claims::Claims;
 use super::creations::Creations;
 use super::fill_gate::{FillGate, Request};
+use super::readers::Demand;
 use super::{MOUNT_WAIT, containers};
 use crate::exclusive;
-use crate::host_dir::HostDir;
+use crate::host_dir::{Entry, HostDir};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,7 +33,7 @@ pub(super) struct Admission {
 impl Admission {
     /// `id` is Docker's mount ID.
     pub(super) async fn acquire(&self, volume: &str, id: &str) -> Result<PathBuf> {
-        let (source, end) = (Source::writable(volume), Instant::now() + MOUNT_WAIT);
+        let (mut source, end) = (Source::writable(volume), Instant::now() + MOUNT_WAIT);
         if self.catalog.is_shared(volume) && self.mounts.path(&source).is_some() {
             // The volume may just have become exclusive, and the cluster does not see a second container on one mount.
             self.catalog.get(volume).await;
@@ -45,7 +47,21 @@ impl Admission {
             })??;
         }
         super::options::on_mount(&self.dir, volume, &self.catalog.declared(volume)).await;
-        let is_shared = || self.catalog.is_shared(volume);
+        let details = self.catalog.details(volume).await;
+        self.check_local_copies(&details).await?;
+        let first = details.is_exclusive().then(|| self.demand(volume));
+        let first = first.unwrap_or_default();
+        // `docker cp` repeats the ID of a running container.
+        if first.is_read_only(details.has_files()) && !self.mounts.has_user(&source, id) {
+            source = Source::read_only(volume);
+        }
+        let is_shared = || {
+            source.is_read_only || self.catalog.is_shared(volume) || {
+                let now = self.demand(volume);
+                now.writers() <= 1
+                    && (first.is_writer_among_readers() || now.is_writer_among_readers())
+            }
+        };
         let path = self
             .mounts
             .acquire_until(&source, id, end, is_shared)
@@ -58,10 +74,14 @@ impl Admission {
             creations: Creations(containers::directory(&self.dir).ok()),
             deadline: end,
         };
-        let admitted = match self.claims.on_mount(volume, end).await {
-            Ok(()) => self.fills.on_mount(request, &path).await,
-            refused => refused,
+        let admitted = async {
+            // The cluster may have been unavailable at the first check.
+            self.check_local_copies(&self.catalog.details(volume).await)
+                .await?;
+            self.claims.on_mount(volume, end).await?;
+            self.fills.on_mount(request, &path).await
         };
+        let admitted = admitted.await;
         if admitted.is_err() {
             // Docker sends no unmount request after a failure.
             self.mounts.forget(&source, id);
@@ -73,8 +93,43 @@ impl Admission {
         let source = Source::writable(volume);
         let has_path = self.mounts.visible_path(&source).is_some();
         self.fills.on_unmount(volume, id, has_path).await;
-        self.mounts.release(&source, id).await;
+        let read_only = Source::read_only(volume);
+        match self.mounts.has_user(&read_only, id) {
+            true => self.mounts.release(&read_only, id).await,
+            false => self.mounts.release(&source, id).await,
+        }
         self.claims.on_unmount(volume).await;
+    }
+
+    fn demand(&self, volume: &str) -> Demand {
+        Demand::read(&self.dir, volume, self.claims.started())
+    }
+
+    /// Refuses an empty volume while another host has a local one of its name with files. An application would take it for
+    /// a new installation.
+    async fn check_local_copies(&self, known: &Volume) -> Result<()> {
+        // Docker asks the plugin only if this host has none, whatever its last report says.
+        let others = |volume: &Volume| {
+            let mut hosts = volume.local_copies();
+            hosts.retain(|it| !volume.has_files() && Some(it) != self.host_name().as_ref());
+            hosts
+        };
+        if others(known).is_empty() {
+            return Ok(());
+        }
+        let name = &known.name;
+        let hosts = others(&self.catalog.get(name).await.unwrap_or_default());
+        ensure!(
+            hosts.is_empty(),
+            "volume {name} is empty, but a local volume of that name has files on {}; stop its containers there and run `polyfs docker migrate {name}`, or remove it there if you do not need them",
+            hosts.join(", ")
+        );
+        Ok(())
+    }
+
+    fn host_name(&self) -> Option<String> {
+        let report = self.dir.read(Entry::Report).ok()??;
+        Some(serde_json::from_str::<HostReport>(&report).ok()?.name)
     }
 
     /// Retries for as long as the cluster is unavailable.
@@ -108,7 +163,9 @@ impl Admission {
             }
             let source = Source::writable(volume);
             let path = self.mounts.path(&source);
-            if path.is_some_and(|path| !self.mounts.is_unbound(&source, &path)) {
+            if path.is_some_and(|path| !self.mounts.is_unbound(&source, &path))
+                && !self.demand(volume).is_writer_among_readers()
+            {
                 let reason = "another container on this host uses it; stop that one first";
                 return Ok(Some(reason.into()));
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::{Json, Router};
@@ -89,6 +89,7 @@ impl Driver {
                 json!({"Volumes": volumes})
             }
             "/VolumeDriver.Get" => {
+                ensure!(!self.catalog.denies_all(), "no such volume");
                 let volume = self.catalog.get(&name).await.context("no such volume")?;
                 json!({"Volume": self.describe(&volume)})
             }
@@ -112,6 +113,7 @@ impl Driver {
             }
             "/VolumeDriver.Remove" => {
                 self.mounts.release_all(&source).await;
+                self.mounts.release_all(&Source::read_only(&name)).await;
                 self.catalog.remove(&name).await?;
                 json!({})
             }

@@ -27,8 +27,12 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
 const KNOWN_WAIT: Duration = Duration::from_secs(1);
 /// The same before a name is reported as missing: another host may just have created it.
 const UNKNOWN_WAIT: Duration = Duration::from_secs(5);
+/// How long a mount request waits for the options of a new volume.
+const DETAILS_WAIT: Duration = Duration::from_secs(10);
 /// How long to wait for a cluster that is starting.
 const START_WAIT: Duration = Duration::from_secs(40);
+/// An uninstall that is interrupted leaves a working plugin after this time.
+const DENIAL_TIME: Duration = Duration::from_secs(30);
 
 /// An element of `polyfs volume list --json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,8 +48,23 @@ impl Volume {
         !self.details.is_empty() && !self.is_exclusive()
     }
 
-    fn is_exclusive(&self) -> bool {
+    pub(super) fn is_exclusive(&self) -> bool {
         self.details.get(EXCLUSIVE) == Some(&true.into())
+    }
+
+    /// Whether it is known to have more than its root.
+    pub(super) fn has_files(&self) -> bool {
+        self.details.get("used_files").and_then(|it| it.as_u64()) > Some(1)
+    }
+
+    /// The hosts on which a local volume of its name has files.
+    pub(super) fn local_copies(&self) -> Vec<String> {
+        let hosts = self
+            .details
+            .get("local_copies")
+            .cloned()
+            .unwrap_or_default();
+        serde_json::from_value(hosts).unwrap_or_default()
     }
 }
 
@@ -65,6 +84,7 @@ struct State {
     pending_since: Option<Instant>,
     /// When this host last created, changed or removed a volume. A refresh that started earlier is outdated.
     changed_at: Option<Instant>,
+    denies_until: Option<Instant>,
 }
 
 pub(super) struct Catalog {
@@ -125,13 +145,39 @@ impl Catalog {
         });
     }
 
-    pub(super) async fn root_options(&self, name: &str) -> RootOptions {
-        let volume = || self.state.borrow().volumes.get(name).cloned();
-        if volume().is_none_or(|volume| volume.details.is_empty()) {
-            self.await_refresh(UNKNOWN_WAIT).await;
+    /// The last known state of a volume.
+    pub(super) fn known(&self, name: &str) -> Option<Volume> {
+        self.state.borrow().volumes.get(name).cloned()
+    }
+
+    /// The same, after a wait if only the name is known. It has no details if the cluster does not respond.
+    pub(super) async fn details(&self, name: &str) -> Volume {
+        let is_known = |it: &State| {
+            it.volumes
+                .get(name)
+                .is_some_and(|it| !it.details.is_empty())
+        };
+        if !is_known(&self.state.borrow()) {
+            self.wanted.notify_one();
+            let mut state = self.state.subscribe();
+            let _late = timeout(DETAILS_WAIT, state.wait_for(is_known)).await;
         }
-        let root = volume().and_then(|mut volume| volume.details.remove("root"));
+        self.known(name).unwrap_or_else(|| entry(name.into()).1)
+    }
+
+    pub(super) async fn root_options(&self, name: &str) -> RootOptions {
+        let root = self.details(name).await.details.remove("root");
         RootOptions::parse(&root.unwrap_or_default())
+    }
+
+    /// Docker forgets a name whose driver denies that it has the volume.
+    pub(super) fn deny_all(&self) {
+        let until = Some(Instant::now() + DENIAL_TIME);
+        self.state.send_modify(|state| state.denies_until = until);
+    }
+
+    pub(super) fn denies_all(&self) -> bool {
+        self.state.borrow().denies_until > Some(Instant::now())
     }
 
     pub(super) async fn get(&self, name: &str) -> Option<Volume> {

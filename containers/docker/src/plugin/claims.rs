@@ -75,6 +75,11 @@ impl Claims {
         claims
     }
 
+    /// A container's start that began earlier was cut off with the engine.
+    pub(super) const fn started(&self) -> SystemTime {
+        self.started
+    }
+
     /// Waits until every container that is starting with the volume may do so, since the request may be for any of them.
     pub(super) async fn on_mount(&self, name: &str, end: Instant) -> Result<()> {
         if self.catalog.is_exclusive(name) {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::compose::VolumeUse;
-use crate::engine::{self, found};
+use crate::engine::{self, Docker, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::options::imply_exclusive;
 
@@ -31,12 +31,18 @@ pub(super) fn host_root() -> PathBuf {
 
 /// Where the engine keeps a directory for each container.
 pub(super) fn directory(dir: &HostDir) -> Result<PathBuf> {
+    Ok(engine_root(dir)?.join("containers"))
+}
+
+/// The engine's data directory.
+pub(super) fn engine_root(dir: &HostDir) -> Result<PathBuf> {
     let engine_root = dir.read(Entry::EngineRoot)?;
     let engine_root = engine_root.context("the agent has not saved the engine's directory")?;
-    let directory = host_root()
-        .join(engine_root.trim_start_matches('/'))
-        .join("containers");
-    Ok(directory)
+    Ok(host_root().join(engine_root.trim_start_matches('/')))
+}
+
+pub(super) async fn connect() -> Result<Docker> {
+    engine::connect(&host_root().join(ENGINE_SOCKET).to_string_lossy()).await
 }
 
 /// The IDs of this host's containers, running or not, that ask for `volume` to be exclusive.
@@ -104,8 +110,7 @@ fn asks(host_config: &Value, volume: &str) -> bool {
 /// Whether one of these containers may be starting. In doubt it is, as while the engine boots and serves no requests.
 pub(super) async fn may_be_starting(ids: &[String]) -> bool {
     let inspect_all = async {
-        let socket = host_root().join(ENGINE_SOCKET);
-        let docker = engine::connect(&socket.to_string_lossy()).await?;
+        let docker = connect().await?;
         for details in join_all(ids.iter().map(|id| docker.inspect_container::<Value>(id))).await {
             found(details)?;
         }

@@ -4,11 +4,17 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::Value;
 
 /// The engine creates this directory at a container's first start, before it mounts the volumes.
 pub(super) const STARTED: &str = "mounts";
 /// Written during the creation or at its end, and again after each start, with the IDs of the mount requests.
 pub(super) const CONFIG: &str = "config.v2.json";
+
+/// A creation mounts its volumes within this time of its last change to the container's directory.
+const CREATION_TIME: Duration = Duration::from_secs(10);
 
 /// The engine's directory of containers, if it is known.
 pub(super) struct Creations(pub(super) Option<PathBuf>);
@@ -19,6 +25,28 @@ impl Creations {
         self.containers().is_none_or(|mut all| {
             all.any(|it| !it.join(STARTED).exists() && mentions(&it, volume) != Some(false))
         })
+    }
+
+    /// For each container that has just been created with this volume, or may have: whether it is known to write to it.
+    pub(super) fn recent(&self, volume: &str) -> Vec<bool> {
+        let writes = |container: PathBuf| {
+            let age = container.metadata().ok()?.modified().ok()?.elapsed();
+            if container.join(STARTED).exists() || age.is_ok_and(|it| it > CREATION_TIME) {
+                return None;
+            }
+            let config = fs::read(container.join(CONFIG)).unwrap_or_default();
+            let Ok(config) = serde_json::from_slice::<Value>(&config) else {
+                return Some(false);
+            };
+            let mounts = config["MountPoints"].as_object()?.values();
+            let own = mounts.filter(|it| it["Name"] == volume);
+            own.map(|it| it["RW"] == true).max()
+        };
+        self.containers()
+            .into_iter()
+            .flatten()
+            .filter_map(writes)
+            .collect()
     }
 
     /// Whether a container has started with this mount request.

@@ -17,7 +17,7 @@ use crate::engine::PLUGIN;
 
 const SWARM_LABEL: &str = "com.docker.swarm.";
 
-/// A container that runs or starts with a writable volume.
+/// A container that runs or starts with a volume. Only [`read_with_readers`] returns those that cannot write to it.
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
     pub(super) volume: String,
@@ -25,11 +25,17 @@ pub(super) struct Writer {
     /// When this start began, which tells the container's runs apart.
     pub(super) began: SystemTime,
     pub(super) is_starting: bool,
-    /// Each path in the container, with the directory of the volume that it shows.
+    /// Its first process, if it runs.
+    pub(super) pid: Option<i32>,
+    /// Each writable path in the container, with the directory of the volume that it shows.
     binds: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Writer {
+    pub(super) const fn can_write(&self) -> bool {
+        !self.binds.is_empty()
+    }
+
     /// A path of the container, relative to the volume's root.
     pub(super) fn locate(&self, path: &Path) -> Option<String> {
         let binds = self.binds.iter().filter(|it| path.starts_with(&it.0));
@@ -42,6 +48,17 @@ impl Writer {
 
 /// The writers of all volumes, oldest start first. A start that began before `since` was cut off with the engine.
 pub(super) fn read(
+    directory: &Path,
+    host: &str,
+    since: SystemTime,
+) -> std::io::Result<Vec<Writer>> {
+    let mut all = read_with_readers(directory, host, since)?;
+    all.retain(Writer::can_write);
+    Ok(all)
+}
+
+/// As [`read`], with the containers that have a volume read-only.
+pub(super) fn read_with_readers(
     directory: &Path,
     host: &str,
     since: SystemTime,
@@ -74,20 +91,24 @@ fn of_container(directory: &Path, host: &str, since: SystemTime) -> Option<Vec<W
 
     let mut writers: Vec<Writer> = Vec::new();
     for (target, mount) in config["MountPoints"].as_object()? {
-        if string(&mount["Driver"]).trim_end_matches(":latest") != PLUGIN || mount["RW"] != true {
+        if string(&mount["Driver"]).trim_end_matches(":latest") != PLUGIN {
             continue;
         }
         let volume = string(&mount["Name"]);
         let subpath = string(&mount["Spec"]["VolumeOptions"]["Subpath"]);
-        let bind = (target.into(), subpath.into());
+        let bind = (mount["RW"] == true).then(|| (target.into(), subpath.into()));
         match writers.iter_mut().find(|it| it.volume == volume) {
-            Some(writer) => writer.binds.push(bind),
+            Some(writer) => writer.binds.extend(bind),
             None => writers.push(Writer {
                 volume,
                 task: task(&config, host),
                 began,
                 is_starting,
-                binds: vec![bind],
+                pid: state["Pid"]
+                    .as_i64()
+                    .filter(|_| is_running)
+                    .and_then(|it| it.try_into().ok()),
+                binds: Vec::from_iter(bind),
             }),
         }
     }

@@ -166,6 +166,8 @@ table! {
             "a cluster with five volumes is destroyed, and one command restores all with their options and schedules";
         BACKUP_OBSTACLES = "backup-obstacles", 900, "backup_schedules.py obstacles",
             "`restore --all` continues after a kill, and overwrites no volume";
+        BACKUP_STACK = "backup-stack", 900, "backup_schedules.py stack",
+            "two volumes are snapshotted and backed up at one instant, and a stack is restored in place, which can be undone";
         BACKUP_SCHEDULE = "backup-schedule", 900, "backup_schedules.py schedule",
             "a schedule reports failed prunes and damage, outlasts removed volumes and swapped disks, and leaks no snapshot";
         NOTIFY_EVENTS = "notify-events", 900, "notifications.py events",
@@ -265,6 +267,10 @@ table! {
             "three engines: a host without an agent is reported, a removed one rejoins, and an upgrade follows a secret rotation";
         SWARM_OPTIONS = "swarm-options", 600, "docker_stacks.py options",
             "one engine: edited volume options apply or get a warning, and a service's volume cannot be removed";
+        SWARM_MOVES = "swarm-moves", 900, "docker_moves.py engine",
+            "one engine: a stack migrates, readers hold no exclusive volume, an uninstall frees the names, and no task stays on a local volume";
+        SWARM_GUIDE = "swarm-guide", 2400, "docker_moves.py guide",
+            "three engines: the guides' commands migrate a stack, back it up under load, restore it in a new cluster, replace a host and uninstall";
         SWARM_ROTATION = "swarm-rotation", 1800, "docker_stacks.py rotation",
             "two engines: a worker keeps a service's volume, a killed rotation resumes, and backups continue";
         SWARM_RECOVERY = "swarm-recovery", 1800, "docker_operate.py recovery",

@@ -161,12 +161,16 @@ fn extras_keep_their_bytes_and_ignore_later_frames() {
         exclude: vec!["a".into()],
         policy: Some(polyfs_schema::pool::Policy::default()),
         claim: Some(Claim::new("n/c".into(), String::new())),
+        group: Some(crate::Group {
+            stack: Some("s".into()),
+            volumes: vec!["v".into()],
+        }),
     };
     let mut frames = Vec::new();
     extras.write(&mut frames);
     assert_eq!(
         frames,
-        b"\x12\0\0\0\x01\x09\x02\x03\x04\x01\x01a\x01\0\0\0\x01\x03n/c\0"
+        b"\x12\0\0\0\x01\x09\x02\x03\x04\x01\x01a\x01\0\0\0\x01\x03n/c\0\x06\0\0\0\x01\x01s\x01\x01v"
     );
     frames.extend(b"\x01\0\0\0\x07");
     let file = lz4_flex::block::compress_prepend_size(&frames);

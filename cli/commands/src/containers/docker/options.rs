@@ -63,7 +63,7 @@ pub(super) async fn run(host: &LocalHost) -> Result<()> {
     let mut published = Ok(());
     if let (Some(reporter), Some(services)) = (&survey.reporter, survey.services) {
         report.name = SWARM_NAME.into();
-        let notes = services.into_iter();
+        let notes = services.into_iter().chain(survey.other_services);
         let notes = notes.map(|(volume, service)| HostProblem::ServiceVolume { volume, service });
         let problems = notes.collect();
         let report = HostReport {

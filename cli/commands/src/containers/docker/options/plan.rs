@@ -9,8 +9,7 @@ use polyfs_supervisor::options::{DATABASE, FROM, LOCAL, PRESET, is_database};
 
 use super::state::{VolumeState, default_value};
 
-/// The key under which a stored declaration has its [`Source`].
-const SOURCE: &str = ".source";
+const SOURCE: &str = Source::KEY;
 
 /// What is known about a volume.
 #[derive(Default)]
@@ -52,8 +51,7 @@ impl Context {
     }
 
     fn last_source(&self) -> Source {
-        let text = self.last_value(SOURCE).map_or("", String::as_str);
-        serde_json::from_str(text).unwrap_or_default()
+        self.last.as_ref().map(Source::of).unwrap_or_default()
     }
 
     fn rank(&self, new: &Declared) -> Rank {
