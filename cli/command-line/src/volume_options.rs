@@ -258,6 +258,19 @@ pub enum MetadataMode {
     /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed or partitioned machine loses
     /// its last changes and blocks their directories for 10 s.
     Deferred,
+    /// In order, just after the call returns, which it does once all replicas have the change in memory. Faster on slow disks,
+    /// and no single failure loses a change.
+    Replicated,
+}
+
+impl MetadataMode {
+    /// The settings that choose this mode.
+    pub fn switches(self) -> [(Setting, bool); 2] {
+        [
+            (Setting::DeferredMetadata, self == Self::Deferred),
+            (Setting::ReplicatedMetadata, self == Self::Replicated),
+        ]
+    }
 }
 
 impl Modes {
@@ -276,16 +289,13 @@ impl Modes {
 
     /// The settings that these flags and `snapshots` choose.
     pub fn choices(&self, snapshots: SnapshotFlags) -> SettingChoices {
-        let metadata = self
-            .metadata
-            .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred));
+        let metadata = self.metadata.into_iter().flat_map(MetadataMode::switches);
         let exclusive = self.exclusive().map(|is_on| (Setting::Exclusive, is_on));
         let notify = self.notify.map(|is_on| (Setting::Notify, is_on));
         let no_notify = self.notify.map(|is_on| (Setting::NoNotify, !is_on));
         let switches = snapshots.added_to(
-            [metadata, exclusive, notify, no_notify]
-                .into_iter()
-                .flatten()
+            metadata
+                .chain([exclusive, notify, no_notify].into_iter().flatten())
                 .collect(),
         );
         let preset = self.preset.map(|Preset::Database| MountTimeout::NEVER);

@@ -17,7 +17,7 @@ use polyfs_daemon::node::{self, JoinConfig, OpenedNode, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
 use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::{PlaintextPeers, TokioRuntime};
-use polyfs_schema::volume::{Setting, VolumeError};
+use polyfs_schema::volume::VolumeError;
 
 use crate::cluster::{self, ClusterAccess, hosts};
 use crate::credentials::default_secret;
@@ -101,7 +101,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
 
 /// Sets the mode of the volume that is about to be mounted. Like the mount, it waits for a quorum without a limit.
 async fn set_metadata(access: &ClusterAccess, mode: MetadataMode) -> Result<(), VolumeError> {
-    let choice = [(Setting::DeferredMetadata, mode == MetadataMode::Deferred)];
+    let choice = mode.switches();
     loop {
         let set = async {
             volume::configure(access, &volume::find(access, VOLUME).await?, &choice).await

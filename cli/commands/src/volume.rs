@@ -221,6 +221,8 @@ fn is_deferred(settings: &Settings, id: VolumeId) -> bool {
 fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
     if is_deferred(settings, id) {
         "deferred"
+    } else if (settings.flags.get(&id)).is_some_and(|it| it.has(Setting::ReplicatedMetadata)) {
+        "replicated"
     } else {
         "durable"
     }

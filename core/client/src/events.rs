@@ -92,6 +92,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         Input::Unmount => unmount::start(parts),
         Input::Tick => {}
     }
+    session_loss::report_lost_changes(parts);
     session_loss::drive_reclaim(parts);
     runner::run_deferred(parts);
     while let Some(wake) = parts.env.timers.due(now) {

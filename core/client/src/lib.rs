@@ -10,7 +10,7 @@
 //! | `deferred` | changes that are answered under directory leases and committed later |
 //! | `content` | open files, leases, reads and write-back |
 //! | `tasks`, `ops`, `interrupts` | the state of running calls |
-//! | `requests` | slots, flow control, retries and timeouts |
+//! | `requests` | slots, flow control, retries and timeouts; the changes that had early replies |
 //! | `metadata`, `locks` | cached names and attributes; held and delegated locks |
 //! | `programs` | what each caller has written and locked |
 //! | `session`, `routing` | the session with the master; the region map |
@@ -498,16 +498,19 @@ impl Client {
         self.parts.files.unsaved_paths(&self.parts.metadata)
     }
 
-    /// Whether any write or deferred change has yet to be committed.
+    /// Whether any write or change has yet to be committed.
     #[must_use]
     pub fn has_unsaved(&self) -> bool {
-        self.parts.deferral.owed_progress().is_some() || !self.unsaved_paths().is_empty()
+        self.parts.deferral.owed_progress().is_some()
+            || !self.parts.requests.uncommitted.is_empty()
+            || !self.unsaved_paths().is_empty()
     }
 
     /// When write-back, or the queue of deferred changes, last made progress.
     #[must_use]
     pub fn last_saved(&self) -> Instant {
-        let deferred = self.parts.deferral.owed_progress();
+        let early = self.parts.requests.uncommitted.owed_progress();
+        let deferred = self.parts.deferral.owed_progress().max(early);
         let files = self.parts.files.owed_progress().max(deferred);
         files
             .unwrap_or_default()

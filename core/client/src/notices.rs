@@ -29,6 +29,9 @@ pub enum LossCause {
     /// Directory leases ended before the changes made under them were committed.
     #[error("the mount's session expired before its deferred changes were committed")]
     SessionExpired,
+    /// All nodes with the change restarted before it was durable, and the mount could not make it again (P24).
+    #[error("the nodes restarted before the change was durable, and it could not be repeated")]
+    NotCommitted,
     /// Saving them could damage the files of the program's successor.
     #[error("the program that wrote them is fenced, because it was replaced on another mount")]
     Fenced,

@@ -2,19 +2,23 @@
 //!
 //! The mount then reclaims its locks under its next session, and loses those that another mount has taken (P21).
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{Answer, Refusal};
+use polyfs_schema::request::{Answer, MetaOp, Refusal};
 
 use super::calls::{completion, locking, runner};
 use super::content::leases::outage;
+use super::content::state::cache::DEFERRED_QUEUE;
+use super::content::state::deferred_files;
 use super::deferred::driver;
 use super::locks::reclaim::Reclaim;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
-use super::requests::waits;
+use super::requests::{confirmations, waits};
 use super::takeover::{LockLosers, check};
 use crate::diagnosis::IoCause;
+use crate::notices::LossCause;
 use crate::port::Output;
 
 /// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
@@ -34,9 +38,7 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: boo
     }
     for &ino in &lost {
         parts.env.out.push_back(Output::LocksLost { ino });
-        parts.files.revoke_handles(ino);
-        completion::give_up_job(parts, ino);
-        outage::after_lock_loss(&mut parts.content_context(), ino);
+        revoke(parts, ino, LossCause::Locks);
         parts.env.causes.set_for_file(ino, IoCause::LocksLost);
     }
     if is_any_lost {
@@ -45,6 +47,45 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool, is_any_lost: boo
         runner::run_deferred(parts);
     }
     losers
+}
+
+/// Makes every descriptor of a file fail.
+fn revoke(parts: &mut Parts, ino: Ino, cause: LossCause) {
+    parts.files.revoke_handles(ino);
+    completion::give_up_job(parts, ino);
+    outage::after_revocation(&mut parts.content_context(), ino, cause);
+}
+
+/// Reports the changes that had early replies and could not be resent (P24). Anything that the mount has cached or locked
+/// may rest on them, so it leaves its session to expire and reclaims no lock.
+pub(super) fn report_lost_changes(parts: &mut Parts) {
+    let lost = parts.requests.uncommitted.take_lost();
+    if lost.is_empty() {
+        return;
+    }
+    recover(parts);
+    if parts.locks.reclaim.take().is_some() {
+        lose_locks(parts, &|_| true, false).verify_later(parts);
+    }
+    let (cause, used) = (LossCause::NotCommitted, parts.files.used_files());
+    for ino in changed_by(lost.iter()) {
+        if used.contains(&ino) {
+            revoke(parts, ino, cause);
+        }
+        deferred_files::report_loss(&mut parts.content_context(), ino, FsError::Io, cause);
+    }
+    deferred_files::set_queue_error(&mut parts.files, FsError::Io);
+    (parts.env.causes).set_for_file(DEFERRED_QUEUE, IoCause::WritesLost(cause));
+    parts.requests.unpark();
+}
+
+/// The files and directories that operations change or create.
+pub(super) fn changed_by<'a>(ops: impl Iterator<Item = &'a MetaOp>) -> SortedSet<Ino> {
+    let mut inos = SortedSet::new();
+    for footprint in ops.map(MetaOp::footprint) {
+        inos.extend(footprint.recalls().chain(footprint.home));
+    }
+    inos
 }
 
 /// How the mount can regain the locks of its session, which has ended.
@@ -67,6 +108,7 @@ pub(super) fn recover(parts: &mut Parts) {
     // While the jobs still show which changes were in flight.
     check::on_session_loss(parts);
     parts.session.reset(&mut parts.env);
+    confirmations::on_session_loss(&mut parts.request_context());
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
     let (layer, mut cx) = parts.deferred_context();

@@ -11,10 +11,12 @@ use polyfs_schema::time::Instant;
 use super::calls::locking;
 use super::content::calls::{handles, timeouts};
 use super::content::leases::{lease, outage, view_leases};
+use super::content::state::deferred_files;
 use super::deferred::driver;
 use super::diagnosis::IoCause;
 use super::notices::LossCause;
 use super::parts::{Parts, Unmount};
+use super::session_loss;
 use super::timers::Wake;
 
 /// How often a draining unmount checks for a timeout.
@@ -47,6 +49,7 @@ fn has_timed_out(parts: &mut Parts, since: Instant) -> bool {
         .files
         .owed_progress()
         .max(parts.deferral.owed_progress())
+        .max(parts.requests.uncommitted.owed_progress())
     {
         Some(progress) => now >= parts.env.deadlines.after(since.max(progress)),
         None => now >= cleanup_deadline(parts, since),
@@ -59,10 +62,16 @@ fn cleanup_deadline(parts: &Parts, since: Instant) -> Instant {
     since + deadlines.timeout().min(CALL_DEADLINE) + deadlines.paused_since(since)
 }
 
+fn is_drained(parts: &Parts) -> bool {
+    parts.tasks.is_idle()
+        && parts.files.is_idle()
+        && parts.deferral.is_idle()
+        && parts.requests.uncommitted.is_empty()
+}
+
 pub(super) fn drive(parts: &mut Parts) {
     if let Unmount::Draining { since, check_at } = parts.unmount
-        && ((parts.tasks.is_idle() && parts.files.is_idle() && parts.deferral.is_idle())
-            || (parts.env.now.mono >= check_at && has_timed_out(parts, since)))
+        && (is_drained(parts) || (parts.env.now.mono >= check_at && has_timed_out(parts, since)))
     {
         let (layer, mut cx) = parts.deferred_context();
         driver::discard(layer, &mut cx, LossCause::Unmounted);
@@ -71,6 +80,10 @@ pub(super) fn drive(parts: &mut Parts) {
             return parts.session.leave_to_expire(&mut parts.env);
         }
         outage::report_unsaved(&mut parts.content_context());
+        for ino in session_loss::changed_by(parts.requests.uncommitted.operations()) {
+            let cx = &mut parts.content_context();
+            deferred_files::report_loss(cx, ino, FsError::Io, LossCause::Unmounted);
+        }
         let deadline = cleanup_deadline(parts, since).max(parts.files.last_commit() + LEASE_TERM);
         parts.env.timers.set(deadline, Wake::Session);
         parts.unmount = Unmount::Releasing(deadline);

@@ -27,7 +27,9 @@ pub const REPLICAS_DEFAULT: &str = "default";
 pub const DEFAULT_METADATA: &str = "default_metadata";
 /// Its default.
 pub const DURABLE: &str = "durable";
-/// Its other value.
+/// Its value for replies before the commit. Earlier releases read it as [`DURABLE`].
+pub const REPLICATED: &str = "replicated";
+/// Its value for replies from the mount.
 pub const DEFERRED: &str = "deferred";
 
 /// The name of the setting that limits each node's scrub.
@@ -298,7 +300,7 @@ fn find(name: &str) -> Result<Setting, String> {
         .find(|setting| setting.name == name);
     found.ok_or_else(|| {
         if name == DEFAULT_METADATA {
-            return format!("{name} is {DURABLE} or {DEFERRED}");
+            return format!("{name} is {DURABLE}, {REPLICATED} or {DEFERRED}");
         }
         let names = ALL.map(|setting| setting.name).join(", ");
         format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}, {SCRUB_RATE}, {WEBHOOK}")
@@ -332,7 +334,7 @@ pub fn check(name: &str, text: &str) -> Result<String, String> {
     if name == REPLICAS && text.eq_ignore_ascii_case(REPLICAS_DEFAULT) {
         return Ok(REPLICAS_DEFAULT.into());
     }
-    let mode = [DURABLE, DEFERRED]
+    let mode = [DURABLE, REPLICATED, DEFERRED]
         .into_iter()
         .find(|mode| mode.eq_ignore_ascii_case(text));
     if let Some(mode) = mode.filter(|_| name == DEFAULT_METADATA) {
@@ -372,6 +374,7 @@ mod tests {
             ("move_rate", "80Mb/s", "10MB/s"),
             ("move_rate", "30 mb", "30MB/s"),
             ("default_metadata", "Deferred", "deferred"),
+            ("default_metadata", "replicated", "replicated"),
             ("scrub_rate", "Auto", "auto"),
             ("scrub_rate", "5 MB", "5MB/s"),
         ] {
@@ -405,7 +408,7 @@ mod tests {
             ("region_size", "99999999999TiB", "to 1TiB"),
             ("moves_per_node", "0", "from 1"),
             ("scrub_rate", "0", "auto or a rate, from 1KiB/s"),
-            ("default_metadata", "1", "durable or deferred"),
+            ("default_metadata", "1", "durable, replicated or deferred"),
             ("replicas", "deferred", "odd"),
             ("replica", "3", "replicas, master_replicas"),
         ] {

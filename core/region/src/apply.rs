@@ -31,6 +31,7 @@ use super::{
     lazy_ends, lock, open_tail, orphan, record, reservation, slot, temporary, txn, xattr,
 };
 use crate::legacy::Rule;
+use crate::numbers;
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
 ///
@@ -349,6 +350,7 @@ fn operation(
             session::end(state, *session, *unheard).and(done(MetaReply::Done))
         }
         MetaOp::EndSessions(ended) => lazy_ends::apply(state, ended).and(done(MetaReply::Done)),
+        MetaOp::SkipNumbers => numbers::skip(state).and(done(MetaReply::Done)),
     }
 }
 
@@ -390,18 +392,18 @@ fn admit(state: &mut dyn Kv, session: SessionId) -> Result<Applied, KvError> {
 }
 
 fn reserve(state: &mut dyn Kv, places: Places, buckets: &[Bucket]) -> Result<Applied, KvError> {
-    let mut numbers = Vec::with_capacity(buckets.len());
+    let mut reserved = Vec::with_capacity(buckets.len());
     for bucket in buckets
         .iter()
         .filter(|bucket| places.covers(bucket.places()))
     {
-        let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
+        let Some(ino) = numbers::next(state, Place::new(*bucket, 0))? else {
             return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
         };
-        inode::claim_number(state, ino)?;
-        numbers.push(ino);
+        numbers::claim(state, ino)?;
+        reserved.push(ino);
     }
-    done(MetaReply::Reserved(numbers))
+    done(MetaReply::Reserved(reserved))
 }
 
 /// An operation on an inode's locks.

@@ -5,7 +5,7 @@
 
 use polyfs_schema::clone::{Borrower, CloneQuery};
 use polyfs_schema::error::FsError;
-use polyfs_schema::footprint::Access;
+use polyfs_schema::footprint::{Access, Footprint};
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Places};
@@ -169,7 +169,8 @@ fn check_inodes(
         return Ok(earlier.map_or(Verdict::Missing, Verdict::Respond));
     }
     if let RequestBody::MetaOp(op) = &request.body
-        && let Some(home) = op.footprint().home
+        // Apply checks the number of any other inode.
+        && let Footprint { home: Some(home), counts_subdirs: true, .. } = op.footprint()
         && !is_reservable(home)
     {
         // The client then reserves a number in another bucket.

@@ -11,6 +11,7 @@ use polyfs_schema::time::Timestamp;
 use super::entry;
 use super::inode::{self, Inode};
 use super::record::{level, write};
+use crate::numbers;
 
 /// The initial root directory.
 #[derive(Clone, Debug)]
@@ -81,5 +82,5 @@ pub fn bootstrap(
         root.ino,
         &entry::Fragment::of(&inode),
     )?;
-    inode::claim_number(state, root.ino)
+    numbers::claim(state, root.ino)
 }

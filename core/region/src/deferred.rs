@@ -22,6 +22,7 @@ use super::clock::EntryContext;
 use super::plan::{Plan, plan};
 use super::volume_boundary::volume_of;
 use super::{attributes, content, dir_lease, entry, inode, intent, invalidation, txn};
+use crate::numbers;
 
 /// The most names that come with a lease.
 const NAMES_MAX: usize = 1024;
@@ -159,7 +160,7 @@ fn reserve(
         let (from, to) = key::kind_in(Kind::Inode, bucket.places());
         if state.scan(&from, &to, 1)?.is_empty()
             && intent::blocks_bucket(state, *bucket)?.is_none()
-            && let Some(home) = inode::next_number(state, Place::new(*bucket, 0))?
+            && let Some(home) = numbers::next(state, Place::new(*bucket, 0))?
         {
             leases.extend(dir_lease::grant(state, home, volume, holder)?);
         }

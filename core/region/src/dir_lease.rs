@@ -17,6 +17,7 @@ use polyfs_schema::stored::Stored as _;
 
 use super::volume_boundary::volume_of;
 use super::{content, entry, inode, record, slot};
+use crate::numbers;
 
 /// No lease starts above this number, so abandoned leases cannot use up a bucket.
 const FIRST_NUMBER_MAX: u32 = 1 << 30;
@@ -140,7 +141,7 @@ pub(super) fn grant(
     holder: Delegation,
 ) -> Result<Option<DirLease>, KvError> {
     // The number of a future directory is not claimed yet.
-    let first = inode::counter(state, dir.bucket())?.max(dir.number().saturating_add(1));
+    let first = numbers::counter(state, dir.bucket())?.max(dir.number().saturating_add(1));
     if first > FIRST_NUMBER_MAX || get(state, dir.bucket())?.is_some() {
         return Ok(None);
     }
@@ -154,7 +155,7 @@ pub(super) fn grant(
         end,
         blocks_split: false,
     };
-    record::write(state, &key::counter(dir.bucket()), &end)?;
+    numbers::set_counter(state, dir.bucket(), end)?;
     put(state, &lease)?;
     Ok(Some(lease.lease()))
 }
@@ -163,12 +164,8 @@ pub(super) fn grant(
 pub(super) fn end(state: &mut dyn Kv, lease: &Record, unused: Option<u32>) -> Result<(), KvError> {
     let bucket = lease.dir.bucket();
     match unused {
-        Some(unused) if inode::counter(state, bucket)? == lease.end => {
-            record::write(
-                state,
-                &key::counter(bucket),
-                &unused.max(lease.next).min(lease.end),
-            )?;
+        Some(unused) if numbers::counter(state, bucket)? == lease.end => {
+            numbers::set_counter(state, bucket, unused.max(lease.next).min(lease.end))?;
         }
         None if lease.next > lease.first => fence_files(state, lease)?,
         Some(_) | None => {}

@@ -7,8 +7,8 @@ use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
 use polyfs_schema::time::Timestamp;
 use siphasher::sip::SipHasher13;
 
-use super::inode;
 use super::plan::Named;
+use crate::numbers;
 
 /// The inode number and salt of a directory created at `time`. Buckets are spread over the whole region, so that a split
 /// can separate directories. `None` if the region has no whole bucket, or the chosen one has no number left.
@@ -30,6 +30,6 @@ pub(super) fn choose(
     let bucket = Bucket(buckets.start + u32::try_from(offset).expect("below a u32"));
     // The inode number is public, and must not reveal the salt.
     hasher.write(b"/salt");
-    let ino = inode::next_number(state, Place::new(bucket, 0))?;
+    let ino = numbers::next(state, Place::new(bucket, 0))?;
     Ok(ino.map(|ino| (ino, Salt(hasher.finish()))))
 }

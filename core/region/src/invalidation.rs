@@ -18,15 +18,21 @@ use super::entry;
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
 pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError> {
-    let footprint = op.footprint();
-    let mut inos: Vec<Ino> = footprint.recalls().collect();
-    for at in footprint.entries.iter().filter(|_| footprint.unlinks) {
-        let found = entry::find(state, at.dir, at.salt, at.name)?;
-        inos.extend(found.map(|(_, entry)| entry.child));
-    }
+    let mut inos: Vec<Ino> = op.footprint().recalls().collect();
+    inos.extend(victim(state, op)?);
     inos.sort_unstable();
     inos.dedup();
     Ok(inos)
+}
+
+/// The inode whose name an unlink or rmdir removes, given the current state.
+pub(super) fn victim(state: &dyn KvRead, op: &MetaOp) -> Result<Option<Ino>, KvError> {
+    let footprint = op.footprint();
+    let Some(at) = footprint.entries.first().filter(|_| footprint.unlinks) else {
+        return Ok(None);
+    };
+    let found = entry::find(state, at.dir, at.salt, at.name)?;
+    Ok(found.map(|(_, entry)| entry.child))
 }
 
 /// The inodes that steps change, except new ones, of which no client has a view.

@@ -50,7 +50,7 @@ pub(crate) mod lock;
 pub mod lost;
 pub mod map;
 pub mod mem;
-mod observed;
+mod numbers;
 pub mod offline;
 mod open_tail;
 pub mod orphan;

@@ -9,8 +9,9 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
-use polyfs_schema::place::{Ino, Places, Salt};
+use polyfs_schema::place::{Ino, NameHash, Place, Places, Salt};
 use polyfs_schema::planted;
 use polyfs_schema::request::{MetaOp, MetaReply, Seen};
 use polyfs_schema::time::Timestamp;
@@ -19,7 +20,7 @@ use polyfs_schema::vfs::RenameMode;
 
 use super::entry::{self, Entry};
 use super::step::Rejection;
-use super::{acl, attributes, inode, intent};
+use super::{acl, attributes, inode, intent, numbers, record};
 use crate::legacy::Rule;
 
 /// The result of planning an operation.
@@ -213,8 +214,11 @@ impl Named<'_> {
             kind: seen.kind,
         }
     }
+    fn place(self) -> Place {
+        NameHash::of(self.salt, self.name).place(self.dir)
+    }
     fn is_here(self, places: Places) -> bool {
-        places.contains(polyfs_schema::place::NameHash::of(self.salt, self.name).place(self.dir))
+        places.contains(self.place())
     }
 }
 
@@ -273,6 +277,13 @@ fn make(
             return Ok(Plan::Rejected(Rejection::Changed));
         }
     }
+    if let Some((ino, _)) = home.filter(|_| new.kind != FileKind::Directory) {
+        if record::level(state)? < Level::EARLY_REPLIES {
+            home = None;
+        } else if ino.place() != at.place() || !numbers::is_skipped(state, ino)? {
+            return Ok(Plan::Rejected(Rejection::Changed));
+        }
+    }
     let (attr, mut planned) = match create(state, places, at, new, umask, home, time)? {
         Ok(created) => created,
         Err(error) => return fail(error),
@@ -320,9 +331,9 @@ pub(super) fn create(
     let (ino, salt) = match (is_dir, home) {
         (true, Some(home)) => home,
         (true, None) => return Ok(Err(FsError::Invalid)),
-        (false, _) => {
-            let place = polyfs_schema::place::NameHash::of(at.salt, at.name).place(at.dir);
-            match inode::next_number(state, place)? {
+        (false, Some((ino, _))) => (ino, Salt::default()),
+        (false, None) => {
+            match numbers::next(state, at.place())? {
                 Some(ino) => (ino, Salt::default()),
                 // Numbers are never reused (P4), and this bucket has had four billion files.
                 None => return Ok(Err(FsError::NoSpace)),

@@ -150,6 +150,8 @@ impl Reader<'_> {
             | MetaQuery::PrefetchEntries { .. } => Ok(Err(FsError::Invalid.into())),
             // Only a leader starts and renews change logs.
             MetaQuery::Feed(_) => Ok(Err(FsError::Invalid.into())),
+            // Only a leader knows its log.
+            MetaQuery::Committed { .. } => Ok(Err(FsError::Invalid.into())),
             MetaQuery::Named { chunks } => self.named(chunks),
             MetaQuery::Audit {
                 from,

@@ -149,6 +149,7 @@ pub fn detach(state: &dyn KvRead, pieces: &[Places]) -> Result<Vec<Vec<Pair>>, K
 /// The region-wide records that a new region for these places inherits.
 fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
     let mut records = counters(state, Place(places.start).bucket().0, places)?;
+    records.extend(state.get(&key::skips())?.map(|it| (key::skips(), it)));
     for kind in [
         Kind::Slot,
         Kind::Session,

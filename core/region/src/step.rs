@@ -20,6 +20,7 @@ use super::inode::{self, Inode};
 use super::orphan;
 use super::record;
 use super::volume_boundary;
+use crate::numbers;
 
 /// Why a step's precondition fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,7 +192,7 @@ pub(super) fn effect(state: &mut dyn Kv, cx: EntryContext, step: &Step) -> Resul
         } => {
             let inode = inode::create(state, new, *salt, (*parent, *volume), cx.time)?;
             inode::put(state, *ino, &inode)?;
-            inode::claim_number(state, *ino)?;
+            numbers::claim(state, *ino)?;
             if new.kind == FileKind::Directory {
                 entry::put_fragment(state, cx.places, *ino, &Fragment::of(&inode))?;
             }

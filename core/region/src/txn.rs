@@ -24,6 +24,7 @@ use super::slot;
 use super::step::{self, EntryContext, Rejection};
 use super::{inode, intent, orphan};
 use crate::legacy::Rule;
+use crate::numbers;
 
 /// The record of exactly this transaction, if this region has it.
 ///
@@ -169,7 +170,7 @@ fn prepare(
         if let Step::Create { ino, new, .. } = step
             && (new.kind != FileKind::Directory || Rule::LocalDirectories.holds(state)?)
         {
-            inode::claim_number(state, *ino)?;
+            numbers::claim(state, *ino)?;
         }
     }
     Ok(TxnReply::Prepared)

@@ -5,6 +5,7 @@
 //! random nonce and the entry that its term follows. These records outlive the log.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::stored::Stored;
@@ -72,6 +73,16 @@ impl CommittedHistory {
             committed,
             history,
         }
+    }
+
+    /// The last entry of each earlier term in the committed log, as far back as the records reach without a gap.
+    #[must_use]
+    pub fn term_ends(&self) -> Vec<LogId> {
+        let before = |tip: &LogId| {
+            let end = self.history.0.get(&tip.term)?.follows;
+            end.filter(|it| it.term < tip.term)
+        };
+        core::iter::successors(before(&self.committed), before).collect()
     }
 
     /// Replaces this history, unless `received` is an earlier state of it. Returns whether the two have diverged.
@@ -246,6 +257,18 @@ mod tests {
             assert_eq!(observed.advance(base.clone()), is_fork, "{later:?}");
             assert_eq!(&observed, if is_fork { &base } else { &later });
         }
+    }
+
+    #[test]
+    fn term_ends_skip_terms_that_left_no_entry_and_stop_at_a_gap() {
+        let terms = [
+            (2, 0, (1, 5)),
+            (5, 0, (3, 20)),
+            (6, 0, (5, 40)),
+            (7, 0, (5, 30)),
+        ];
+        let ends = [LogId::new(5, 30), LogId::new(3, 20)];
+        assert_eq!(committed(7, 31, &terms).term_ends(), ends);
     }
 
     #[test]

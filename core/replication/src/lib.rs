@@ -20,6 +20,7 @@ pub mod ids;
 pub mod log_ends;
 pub mod pacer;
 pub mod quiescence;
+pub mod receipts;
 #[cfg(test)]
 mod rng;
 pub mod rollback;

@@ -46,6 +46,8 @@ impl Level {
     pub const SNAPSHOT_GROUPS: Self = Self(11);
     /// Agents report their hosts' local volumes.
     pub const LOCAL_VOLUMES: Self = Self(11);
+    /// A metadata region's leader may reply once all voters have the entry in memory.
+    pub const EARLY_REPLIES: Self = Self(11);
 }
 
 impl fmt::Display for Level {

@@ -62,6 +62,7 @@ mod region {
     pub mod command;
     pub mod data;
     pub mod deferred;
+    pub mod early;
     pub mod feed;
     pub mod footprint;
     pub mod header;

@@ -58,6 +58,12 @@ code=0
 creates deferred later
 creates durable chosen --metadata durable
 creates durable chosen
+"$polyfs" settings set default_metadata replicated
+creates replicated early
+"$polyfs" volume set later --metadata replicated
+has replicated later
+"$polyfs" volume set early --metadata durable
+has durable early
 has durable default
 
 if suggests; then exit 1; fi

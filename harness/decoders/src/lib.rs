@@ -54,6 +54,8 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<request::Answer>("answer"),
     Decoder::of::<request::Recall>("recall"),
     Decoder::of::<request::LogPosition>("log position"),
+    Decoder::of::<polyfs_schema::early::Sequencing>("sequencing"),
+    Decoder::of::<polyfs_schema::early::EarlyReply>("early reply"),
     Decoder::of::<polyfs_schema::master_rpc::MasterRequest>("master request"),
     Decoder::of::<polyfs_schema::master_rpc::MasterReply>("master reply"),
     Decoder::of::<polyfs_schema::handover::ClientRecord>("client handover record"),

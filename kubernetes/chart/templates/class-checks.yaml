@@ -14,7 +14,7 @@
   "from" (list `[^@\s]+(@.+)?` "VOLUME or VOLUME@SNAPSHOT")
   "gid" $id
   "local" $switch
-  "metadata" (list "durable|deferred" "durable or deferred")
+  "metadata" (list "durable|replicated|deferred" "durable, replicated or deferred")
   "mode" (list `(0o)?0*[0-7]{1,4}|d?([r-][w-][x-]){3}|[ugoa]+=[rwxst]*(,[ugoa]+=[rwxst]*)*` "a mode such as 750 or u=rwx,g=rx")
   "notify" $switch
   "replicas" (list "[1357]|all|default" "1, 3, 5, 7, all or default")

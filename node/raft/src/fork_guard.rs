@@ -228,9 +228,10 @@ impl<R: Runtime> ForkGuard<R> {
             RaftCall::Transfer { from, last, .. } => {
                 self.admits_leader(replica, *from, None, *last)
             }
-            RaftCall::SnapshotPiece(_) | RaftCall::CatchUp { .. } | RaftCall::ReadPages { .. } => {
-                true
-            }
+            RaftCall::SnapshotPiece(_)
+            | RaftCall::CatchUp { .. }
+            | RaftCall::ReadPages { .. }
+            | RaftCall::Receipt(_) => true,
         }
     }
 

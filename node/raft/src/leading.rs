@@ -28,6 +28,10 @@ pub trait Leading: Send {
     }
     /// Reports whether this node's disk is down to its reserve.
     fn set_disk_full(&mut self, _is_full: bool) {}
+    /// Reports whether receipts can be collected sooner than the commit.
+    fn set_receipts(&mut self, _has_receipts: bool) {}
+    /// Reports the last index of each earlier term that the committed log is known to have.
+    fn set_term_ends(&mut self, _ends: Vec<(u64, u64)>) {}
     /// Sets where quotas are looked up.
     fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
     /// Sets where absent sessions are looked up and demanded.
@@ -55,6 +59,10 @@ pub trait Leading: Send {
     fn poll_output(&mut self) -> Option<Output>;
     /// The next read for a server-side copy.
     fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
+        None
+    }
+    /// The index after which receipts are wanted.
+    fn poll_receipts(&mut self) -> Option<u64> {
         None
     }
     /// The eras of the latest [`Output::DeleteChunks`].

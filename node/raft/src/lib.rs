@@ -49,6 +49,7 @@ pub mod quiescence;
 mod raft_state;
 pub mod rate_limit;
 pub mod read_index;
+pub mod receipts;
 mod region_size;
 pub mod repair;
 pub mod replica;

@@ -85,6 +85,18 @@ impl Leading for Leader {
         Self::set_disk_full(self, is_full);
     }
 
+    fn set_receipts(&mut self, has_receipts: bool) {
+        Self::set_receipts(self, has_receipts);
+    }
+
+    fn set_term_ends(&mut self, ends: Vec<(u64, u64)>) {
+        Self::set_term_ends(self, ends);
+    }
+
+    fn poll_receipts(&mut self) -> Option<u64> {
+        Self::poll_receipts(self)
+    }
+
     fn set_round_trip(&mut self, round_trip: Duration) {
         Self::set_round_trip(self, round_trip);
     }

@@ -511,6 +511,8 @@ pub struct GroupState<R: Runtime> {
     /// The running comparisons with other replicas.
     pub digests: Arc<Digests<R>>,
     pub(super) gate: Arc<install::InstallGate>,
+    /// Until when its leader is likely to want receipts.
+    pub(super) receipts_until: Arc<Mutex<Instant>>,
     shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
@@ -530,6 +532,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             scale: Arc::clone(&self.scale),
             digests: Arc::clone(&self.digests),
             gate: Arc::clone(&self.gate),
+            receipts_until: Arc::clone(&self.receipts_until),
             shape: Arc::clone(&self.shape),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
@@ -559,6 +562,7 @@ impl<R: Runtime> GroupState<R> {
             scale: Arc::default(),
             digests: Arc::new(Digests::new()),
             gate: Arc::default(),
+            receipts_until: Arc::default(),
             shape: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),

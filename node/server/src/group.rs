@@ -535,6 +535,7 @@ impl<R: Runtime> Driver<R> {
                     if let Some(leading) = &mut leading {
                         leading.set_quotas(self.quotas.clone());
                         leading.set_absent_sessions(self.gate.fence());
+                        leading.set_term_ends(self.term_ends());
                         if term != self.term {
                             self.gate.begin_term(&self.links);
                         }

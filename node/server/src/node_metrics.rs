@@ -102,8 +102,11 @@ impl NodeMetrics {
                 counters.refused += 1;
             } else {
                 counters.requests[kind].observe(clock().since(started));
-                counters.read_bytes += payload.len() as u64;
-                counters.written_bytes += written as u64;
+                // The payloads of metadata requests are no file data.
+                if kind > 1 {
+                    counters.read_bytes += payload.len() as u64;
+                    counters.written_bytes += written as u64;
+                }
             }
             drop(counters);
             answer(reply, payload);

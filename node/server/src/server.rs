@@ -16,6 +16,7 @@ use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Rep
 use polyfs_raft::failover;
 use polyfs_raft::network::append_request;
 use polyfs_raft::network::fetch::{Fetcher, Payloads, read_payloads};
+use polyfs_raft::receipts;
 use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_replication::history::CommittedHistory;
@@ -228,9 +229,7 @@ impl<R: Runtime> Server<R> {
         }
         match body {
             Call::Raft { ends, body } => match self.replica(from, &ends) {
-                Ok(replica) => {
-                    self.reply_later(from, id, async move { replica.answer(body, payload).await })
-                }
+                Ok(replica) => self.reply_later(from, id, receipts::answer(replica, body, payload)),
                 Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
             },
             Call::Request(request) => self.request(from, id, request, payload),

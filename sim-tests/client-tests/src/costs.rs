@@ -9,6 +9,7 @@ use polyfs_schema::level::Levels;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Outcome, RenameMode};
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::calls::{self, File};
 use crate::cluster::{Cluster, Config, ROOT};
@@ -40,11 +41,8 @@ struct Program {
 }
 
 impl Program {
-    fn new() -> Self {
-        let mut cluster = Cluster::new(Config {
-            request_latency: ROUND_TRIP,
-            ..Config::at(Levels::BUILD.newest)
-        });
+    fn new(config: Config) -> Self {
+        let mut cluster = Cluster::new(config);
         let [inline, file] =
             ["inline", "file"].map(|name| calls::created(cluster.call(calls::create(ROOT, name))));
         let mut program = Self {
@@ -229,7 +227,10 @@ const ROWS: &[Row] = &[
 fn each_call_costs_its_entries_and_round_trips() {
     let mut wrong = Vec::new();
     for &(name, prepare, run, [entries, serial_entries, round_trips]) in ROWS {
-        let mut program = Program::new();
+        let mut program = Program::new(Config {
+            request_latency: ROUND_TRIP,
+            ..Config::at(Levels::BUILD.newest)
+        });
         prepare(&mut program);
         program.start_counting();
         run(&mut program);
@@ -247,4 +248,50 @@ fn each_call_costs_its_entries_and_round_trips() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// For each of [`ROWS`], the syncs and round trips that it awaits in turn on a volume with replicated metadata.
+const REPLICATED: [(&str, [u128; 2]); ROWS.len()] = [
+    ("lookup of an absent name", [0, 1]),
+    ("create", [0, 1]),
+    ("unlink", [0, 1]),
+    ("the first mkdir in the root", [1, 2]),
+    ("mkdir", [0, 1]),
+    ("chmod", [0, 1]),
+    ("rename", [0, 1]),
+    ("lock", [0, 1]),
+    ("unlock", [0, 1]),
+    ("close", [0, 0]),
+    ("close with a lock", [0, 1]),
+    ("close after an unlock", [0, 0]),
+    ("close after a small write", [0, 1]),
+    ("rewrite 100 bytes with O_TRUNC", [0, 2]),
+    ("rewrite 16 KiB with O_TRUNC", [2, 4]),
+    ("append to an inline file, fsync", [1, 1]),
+    ("append, fsync", [2, 2]),
+    ("a further append, fsync", [1, 1]),
+    ("SQLite with a rollback journal", [5, 6]),
+];
+
+#[test]
+fn replicated_metadata_awaits_these_syncs_and_round_trips() {
+    const SYNC: Duration = ROUND_TRIP;
+    // So short that the elapsed time tells both counts.
+    const LINK: Duration = Duration::from_micros(100);
+    let measure = |&(name, prepare, run, _): &Row| {
+        let mut program = Program::new(Config {
+            settings: VolumeSettings::default().with(Setting::ReplicatedMetadata, true),
+            request_latency: LINK,
+            sync: SYNC,
+            ..Config::at(Levels::BUILD.newest)
+        });
+        prepare(&mut program);
+        program.cluster.pass(SYNC * 2);
+        program.start_counting();
+        run(&mut program);
+        let elapsed = program.cluster.now.mono.since(program.began).as_nanos();
+        let (syncs, rest) = (elapsed / SYNC.as_nanos(), elapsed % SYNC.as_nanos());
+        (name, [syncs, rest / LINK.as_nanos()])
+    };
+    assert_eq!(Vec::from_iter(ROWS.iter().map(measure)), REPLICATED);
 }

@@ -10,6 +10,7 @@ mod catch_up;
 mod commits;
 mod digests;
 mod disk_faults;
+mod early_replies;
 mod exclusive;
 mod failed_syncs;
 mod failover;

@@ -11,10 +11,11 @@ use polyfs_schema::volume::{Setting, SettingChoices, VolumeError, VolumeInfo};
 use crate::cluster::ClusterAccess;
 
 /// The settings that a new volume gets from its original.
-const SETTINGS: [Setting; 6] = [
+const SETTINGS: [Setting; 7] = [
     Setting::Notify,
     Setting::NoNotify,
     Setting::DeferredMetadata,
+    Setting::ReplicatedMetadata,
     Setting::Exclusive,
     Setting::SnapshotDir,
     Setting::RootSnapshotDir,

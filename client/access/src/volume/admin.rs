@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_master::operator::{Answer, Request};
-use polyfs_master::settings::{DEFAULT_METADATA, DEFERRED};
+use polyfs_master::settings::{DEFAULT_METADATA, DEFERRED, REPLICATED};
 use polyfs_master::volume::VOLUMES_MAX;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
@@ -180,11 +180,15 @@ async fn initial_settings<R: Runtime>(
     {
         return Ok(chosen);
     }
-    let defers = chosen.has(Setting::Exclusive) || defers_by_default(access).await?;
-    Ok(chosen.with(Setting::DeferredMetadata, defers))
+    let mode = match chosen.has(Setting::Exclusive) {
+        true => Some(Setting::DeferredMetadata),
+        false => default_mode(access).await?,
+    };
+    Ok(mode.map_or(chosen, |it| chosen.with(it, true)))
 }
 
-async fn defers_by_default<R: Runtime>(access: &Access<R>) -> Result<bool, VolumeError> {
+/// The setting for the cluster's `default_metadata`, unless that is durable.
+async fn default_mode<R: Runtime>(access: &Access<R>) -> Result<Option<Setting>, VolumeError> {
     let now = || access.runtime().now().mono;
     let deadline = now() + TIMEOUT;
     while now() < deadline {
@@ -193,9 +197,12 @@ async fn defers_by_default<R: Runtime>(access: &Access<R>) -> Result<bool, Volum
             .await
         {
             Some(MasterReply::Operator(Answer::Settings(lines))) => {
-                return Ok(lines
-                    .iter()
-                    .any(|it| it.name == DEFAULT_METADATA && it.value == DEFERRED));
+                let line = lines.iter().find(|it| it.name == DEFAULT_METADATA);
+                return Ok(match line.map(|it| it.value.as_str()) {
+                    Some(DEFERRED) => Some(Setting::DeferredMetadata),
+                    Some(REPLICATED) => Some(Setting::ReplicatedMetadata),
+                    Some(_) | None => None,
+                });
             }
             Some(_) => break,
             None => {}

@@ -7,7 +7,7 @@ use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaRep
 
 use super::{batched, gather, locking, runner, sharing};
 use crate::content::calls::queue;
-use crate::content::leases::{grant, view_leases};
+use crate::content::leases::{grant, leaders, view_leases};
 use crate::content::reads::prefetch;
 use crate::content::write_back::commit;
 use crate::deferred::driver;
@@ -15,7 +15,7 @@ use crate::diagnosis::IoCause;
 use crate::ids::RequestId;
 use crate::parts::Parts;
 use crate::requests::pending::Owner;
-use crate::requests::{admission, batching, receive, send, troubles, waits};
+use crate::requests::{admission, batching, confirmations, receive, send, troubles, waits};
 use crate::routing::Route;
 
 /// Sends every request that is ready.
@@ -40,6 +40,8 @@ pub(crate) fn send_ready(parts: &mut Parts) {
             let cause = IoCause::RegionLost(region);
             waits::record_failure(&mut parts.request_context(), id, cause);
             fail(parts, id);
+        } else if confirmations::is_wait_over(&mut parts.requests, id) {
+            finish(parts, id, Answer::Meta(Ok(MetaReply::Done)), None);
         } else {
             send::transmit(&mut parts.request_context(), id);
         }
@@ -173,6 +175,7 @@ pub(crate) fn finish(
         parts.files.positions.confirm(route.message, *at);
     }
     deliver(parts, retired, answer, route);
+    confirmations::drive(&mut parts.request_context());
 }
 
 fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: Option<Route>) {
@@ -208,6 +211,10 @@ fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: 
             if let Some(check) = &mut parts.programs.check {
                 check.responses.push((probe, answer, route));
             }
+        }
+        Owner::Uncommitted(entry) => {
+            confirmations::on_response(&mut parts.request_context(), entry, &retired.body, &answer);
+            leaders::resume_reassertion(&mut parts.files, &mut parts.env);
         }
         Owner::Detached => {}
     }

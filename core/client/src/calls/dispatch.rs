@@ -12,6 +12,7 @@ use polyfs_schema::vfs::{Call, Reply};
 use super::{locking, runner};
 use crate::content::calls::handles::{self, lease_for};
 use crate::content::calls::{io, replies};
+use crate::content::state::deferred_files;
 use crate::deferred::{driver, gate};
 use crate::ops::directory::{Make, ReadDir};
 use crate::ops::rename::Rename;
@@ -108,6 +109,11 @@ pub(crate) fn start(parts: &mut Parts, id: CallId, call: Call) {
         return replies::send(&mut parts.content_context(), id, Err(FsError::ReadOnly));
     }
     let (layer, mut cx) = parts.deferred_context();
+    if gate::is_sync(&cx, &call)
+        || matches!(call, Call::Flush { ino, handle, .. } if deferred_files::syncs_on_close(&cx, ino, handle))
+    {
+        cx.requests.uncommitted.begin_sync(id);
+    }
     if let Some(call) = gate::admit(layer, &mut cx, id, call) {
         start_ordinary(parts, id, call);
     }

@@ -88,7 +88,7 @@ fn hold(layer: &mut Deferral, id: CallId, call: Call, after: u64) {
 }
 
 /// Whether the call promises that earlier changes are durable.
-fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
+pub(crate) fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
     if let Call::Write {
         ino,
         handle,

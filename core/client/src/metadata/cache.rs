@@ -90,6 +90,7 @@ impl MetadataCache {
             | MetaQuery::PrefetchDir { .. }
             | MetaQuery::PrefetchEntries { .. }
             | MetaQuery::Feed(_)
+            | MetaQuery::Committed { .. }
             | MetaQuery::ReadLink { .. }
             | MetaQuery::GetXattr { .. }
             | MetaQuery::ListXattr { .. }

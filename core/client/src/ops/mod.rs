@@ -1,5 +1,6 @@
 //! State machines of the calls that do not touch file content. Each takes an event and returns its next step.
 
+pub(super) mod await_commits;
 pub(super) mod directory;
 pub(super) mod locks;
 pub(super) mod machine;

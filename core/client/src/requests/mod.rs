@@ -4,6 +4,7 @@
 
 pub(super) mod admission;
 pub(super) mod batching;
+pub(super) mod confirmations;
 pub(super) mod context;
 mod local_replicas;
 pub(super) mod pending;
@@ -16,5 +17,6 @@ pub(super) mod table;
 mod target;
 pub(super) mod transfers;
 pub(super) mod troubles;
+pub(super) mod uncommitted;
 pub(super) mod waits;
 mod window;

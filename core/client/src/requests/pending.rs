@@ -11,7 +11,7 @@ use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::lease::LeaseKind;
 use polyfs_schema::place::{Ino, Place, Places};
-use polyfs_schema::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
+use polyfs_schema::request::{DataOp, LogPosition, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
 use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalRead;
@@ -66,6 +66,8 @@ pub(crate) enum Owner {
     Reclaim(Ino),
     /// The check after an absence.
     Check(Probe),
+    /// The confirmation or the resend of changes that had early replies, up to this entry.
+    Uncommitted(LogPosition),
     /// A report whose response is ignored.
     Detached,
 }
@@ -84,6 +86,7 @@ impl Owner {
             | Self::Deferred(_)
             | Self::Reclaim(_)
             | Self::Check(_)
+            | Self::Uncommitted(_)
             | Self::Detached => None,
         }
     }
@@ -146,6 +149,8 @@ pub(super) struct PendingRequest {
     pub(super) slot: Option<SlotUse>,
     /// The views that a mutation invalidates.
     pub(super) aside: Vec<ViewKey>,
+    /// How many early replies the mount had when the request was first ready to be sent.
+    pub(super) follows: Option<u64>,
     pub(super) retry: RetryState,
 }
 
@@ -156,14 +161,17 @@ impl PendingRequest {
 
     /// While locks are being reclaimed, all other requests wait: a program may rely on any lock to make any of them safe.
     pub(super) fn awaits_reclaim(&self, locks: &LockTable) -> bool {
-        locks.reclaim.is_some() && !matches!(self.owner, Owner::Reclaim(_))
+        locks.reclaim.is_some() && !matches!(self.owner, Owner::Reclaim(_) | Owner::Uncommitted(_))
     }
 
     /// After an absence, changes wait for the check: any of them may be a replaced program's (P22). Reads go on, since an
     /// unavailable region prolongs the check.
     pub(super) const fn awaits_check(&self, env: &Env) -> bool {
         env.awaits_takeover_check
-            && !matches!(self.owner, Owner::Reclaim(_) | Owner::Check(_))
+            && !matches!(
+                self.owner,
+                Owner::Reclaim(_) | Owner::Check(_) | Owner::Uncommitted(_)
+            )
             && may_lead_to_change(&self.body)
     }
 

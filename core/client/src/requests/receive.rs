@@ -256,7 +256,9 @@ pub(crate) fn retire(
     for queue in cx.requests.throttled.values_mut() {
         queue.retain(|other| *other != id);
     }
-    if let Some(slot) = pending.slot {
+    let is_retained = matches!((answer, route), (Answer::Meta(Ok(reply)), Some(route))
+        if cx.requests.uncommitted.retain(cx.env.now.mono, &pending, reply, route));
+    if let Some(slot) = pending.slot.filter(|_| !is_retained) {
         admission::release_slot(cx, slot.slot, route.is_some());
     }
     // A refusal is not recorded in the slot, so another copy of the request may still be applied.

@@ -8,7 +8,9 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::Place;
-use polyfs_schema::request::{Aside, Header, LeaseDone, Request, RequestBody, Space};
+use polyfs_schema::request::{
+    Aside, Header, LeaseDone, MetaOp, Request, RequestBody, SlotUse, Space,
+};
 use polyfs_schema::time::Instant;
 
 use super::context::RequestContext;
@@ -45,6 +47,36 @@ pub(crate) fn submit_at(
     if batching::join_create(cx, owner, &body) {
         return;
     }
+    let id = open(cx, owner, place, body, payload);
+    let pending = &cx.requests.open[&id];
+    match (pending.bulk_bytes(), pending.slotted) {
+        (Some(bytes), slotted) => cx.requests.window(slotted).enqueue(id, bytes),
+        (None, _) => admission::on_admitted(cx, id),
+    }
+}
+
+/// Submits an operation under the slot that it has had.
+pub(super) fn submit_again(cx: &mut RequestContext<'_>, owner: Owner, op: MetaOp, slot: SlotUse) {
+    let id = open(
+        cx,
+        owner,
+        op.first_place(),
+        RequestBody::MetaOp(op),
+        Bytes::new(),
+    );
+    let pending = cx.requests.open.get_mut(&id).expect("opened above");
+    (pending.slot, pending.retry.awaits_window) = (Some(slot), false);
+    cx.requests.ready.push_back(id);
+}
+
+/// Adds a request to the table.
+fn open(
+    cx: &mut RequestContext<'_>,
+    owner: Owner,
+    place: Place,
+    body: RequestBody,
+    payload: Bytes,
+) -> RequestId {
     let (space, _) = target(&body);
     let id = cx.env.next_request();
     // A data operation has a slot too: a late copy of one must not undo what was written after it.
@@ -91,34 +123,26 @@ pub(crate) fn submit_at(
         slotted,
         slot: None,
         aside,
+        follows: None,
         retry: RetryState {
             deadline,
             awaits_window: true,
             ..RetryState::default()
         },
     };
-    let bulk_bytes = pending.bulk_bytes();
     cx.requests.open.insert(id, pending);
-    match bulk_bytes {
-        Some(bytes) => cx.requests.window(slotted).enqueue(id, bytes),
-        None => admission::on_admitted(cx, id),
-    }
+    id
 }
 
 pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     withdraw(cx, id);
     let now = cx.env.now.mono;
-    let doubts_locks = cx.locks.may_be_lost(cx.session, cx.env);
+    let must_wait = must_wait(cx, id);
     let Some(pending) = cx.requests.open.get_mut(&id) else {
         return;
     };
     pending.retry.held = None;
-    let live = cx
-        .session
-        .live()
-        .filter(|_| !cx.env.era.withholds(&pending.body) && !pending.awaits_reclaim(cx.locks))
-        .filter(|_| cx.session.is_attended(cx.env) && !pending.awaits_check(cx.env));
-    let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
+    let Some(live) = cx.session.live().filter(|_| !must_wait) else {
         cx.requests.parked.insert(id);
         return;
     };
@@ -197,12 +221,31 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         renewal,
     };
     cx.requests.flights.insert(message, flight);
+    let payload = match pending.space {
+        Space::Meta => (cx.requests.uncommitted.sequencing(cx.env, pending)).to_payload(),
+        Space::Data => pending.payload.clone(),
+    };
     cx.env.out.push_back(Output::Send {
         message,
         node,
         request,
-        payload: pending.payload.clone(),
+        payload,
     });
+}
+
+/// Whether a request may not be sent yet, even with a session.
+fn must_wait(cx: &mut RequestContext<'_>, id: RequestId) -> bool {
+    let doubts_locks = cx.locks.may_be_lost(cx.session, cx.env);
+    cx.requests.open.get_mut(&id).is_some_and(|pending| {
+        // A resent change has returned while its locks were held.
+        let is_new = !matches!(pending.owner, Owner::Uncommitted(_));
+        cx.requests.uncommitted.delays(pending)
+            || cx.env.era.withholds(&pending.body)
+            || pending.awaits_reclaim(cx.locks)
+            || !cx.session.is_attended(cx.env)
+            || pending.awaits_check(cx.env)
+            || doubts_locks && is_new && is_unfenced(&pending.body)
+    })
 }
 
 /// Removes what an earlier attempt has left: its count in flight, and its place among the waiting requests.
@@ -321,7 +364,8 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
             | Owner::Batch(..)
             | Owner::Deferred(_)
             | Owner::Reclaim(_)
-            | Owner::Check(_),
+            | Owner::Check(_)
+            | Owner::Uncommitted(_),
         ) => None,
         (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
         (None, _) => Some(now + CALL_DEADLINE),

@@ -26,6 +26,7 @@ use super::probes::Probes;
 use super::slot_queue::SlotQueue;
 use super::slots::Slots;
 use super::troubles::Troubles;
+use super::uncommitted::Uncommitted;
 use super::window::Window;
 use crate::env::Env;
 use crate::ids::RequestId;
@@ -54,6 +55,7 @@ pub(crate) struct Requests {
     /// Unsent write-back requests that wait for a follow-up, by file.
     pub(super) lingering: SortedMap<Ino, RequestId>,
     pub(super) slots: Slots,
+    pub(crate) uncommitted: Uncommitted,
     pub(crate) troubles: Troubles,
 }
 
@@ -418,6 +420,7 @@ impl Requests {
                 | Owner::Deferred(_)
                 | Owner::Reclaim(_)
                 | Owner::Check(_)
+                | Owner::Uncommitted(_)
                 | Owner::Detached => None,
             };
             if let Some(ino) = ino {

@@ -35,6 +35,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         MetaQuery::ReadDir { dir, cookie, .. } => cookie.place(*dir),
         MetaQuery::Named { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
         MetaQuery::Feed(query) => query.place,
+        MetaQuery::Committed { place, .. } => *place,
         MetaQuery::Audit { .. } => Place(0),
     }
 }

@@ -18,6 +18,7 @@ use polyfs_schema::volume::{BORROWED_CHANGE, chunk_version};
 
 use crate::entry::{self, Entry, Fragment};
 use crate::inode::{self, Inode};
+use crate::numbers;
 use crate::{fences, record, runs};
 
 /// The change number of an imported inode and of its preallocated chunks. 1 names a reserved chunk.
@@ -119,10 +120,10 @@ fn entries(
         }
         let mut child = new.child;
         if let Some(image) = &new.image {
-            let Some(ino) = inode::next_number(state, new.cookie.place(dir))? else {
+            let Some(ino) = numbers::next(state, new.cookie.place(dir))? else {
                 break;
             };
-            inode::claim_number(state, ino)?;
+            numbers::claim(state, ino)?;
             create(state, volume, ino, dir, image)?;
             child = ino;
         }

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
+use polyfs_overlay::Observed;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::feed::{Link, LoggedChange, Writer};
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -16,7 +17,6 @@ use polyfs_schema::stored::Stored as _;
 use super::{log, marks};
 use crate::entry::Entry;
 use crate::inode::{self, Inode};
-use crate::observed::Observed;
 use crate::volume_boundary::volume_of;
 
 /// Runs `apply`, and logs what it changes in watched volumes.

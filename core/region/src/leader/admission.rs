@@ -1,6 +1,7 @@
 //! Checks an arriving request, and routes it by its kind. Apply repeats the checks on which safety depends (P5).
 
 use polyfs_schema::command::Descriptor;
+use polyfs_schema::early::Sequencing;
 use polyfs_schema::feed::Writer;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
@@ -101,9 +102,20 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         {
             queries::run(parts, cx, Query::new(asker, incoming.request))?;
         }
-        RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
-            cx.env.schedule_query(Query::new(asker, incoming.request));
+        RequestBody::MetaQuery(MetaQuery::Committed { entry, .. }) => {
+            let query = Query::new(asker, incoming.request);
+            parts.uncommitted.confirm(cx.env, query, entry);
         }
+        RequestBody::MetaQuery(_) => {
+            if let Some(ready) = parts.uncommitted.check(cx, incoming) {
+                let after = Sequencing::of(&ready.payload).after;
+                cx.env.schedule_query(Query {
+                    after: after.map_or(0, |entry| entry.index),
+                    ..Query::new(asker, ready.request)
+                });
+            }
+        }
+        RequestBody::DataQuery(_) => cx.env.schedule_query(Query::new(asker, incoming.request)),
         RequestBody::DataOp(DataOp::Copy { source, .. }) => {
             copy::start(cx.env, cx.state, incoming, copy::read_of(source))?;
         }
@@ -117,7 +129,11 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
                 operations::start(parts, cx, ready)?;
             }
         }
-        RequestBody::MetaOp(_) => operations::start(parts, cx, incoming)?,
+        RequestBody::MetaOp(_) => {
+            if let Some(ready) = parts.uncommitted.check(cx, incoming) {
+                operations::start(parts, cx, ready)?;
+            }
+        }
         // It concerns a later leader's grant, and must reach that leader.
         RequestBody::LeaseDone(done) if done.serial().term > cx.env.config.term => {
             cx.env.refuse(asker, NOT_LEADER);

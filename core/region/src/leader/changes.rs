@@ -45,9 +45,9 @@ struct Held {
 pub(super) struct Changes(SortedMap<Token, Held>);
 
 impl Changes {
-    /// Recalls the conflicting views, and proposes the change once they are gone. Until it is applied, other clients get no
-    /// view of its inodes.
-    pub(super) fn propose(
+    /// Recalls the conflicting views, and holds the change for [`Self::propose_ready`]. Until it is applied, other clients get
+    /// no view of its inodes.
+    pub(super) fn hold(
         &mut self,
         env: &mut Env,
         views: &mut ViewTable,
@@ -81,7 +81,6 @@ impl Changes {
             awaits_inherited: inherited,
         };
         self.0.insert(token, held);
-        self.propose_ready(env, inherited);
     }
 
     /// Proposes the changes that have nothing left to wait for.

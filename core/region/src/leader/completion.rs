@@ -34,7 +34,9 @@ pub(super) fn on_applied(
             }
             Recipient::Client(_) => {
                 parts.lock_waiters.on_applied(cx, &operation, &answer)?;
-                respond(cx, &operation, answer)
+                let answer = with_grants(cx, &operation, answer)?;
+                cx.env.respond(operation.asker(), answer);
+                Ok(())
             }
             Recipient::Query(query) => continue_query(parts, cx, query, answer),
         },
@@ -83,12 +85,12 @@ fn continue_query(
     queries::run(parts, cx, query)
 }
 
-/// Responds to a client, with views of what it changed and the lease that it requested on a new file.
-fn respond(
+/// The response to a client, with views of what it changed and the lease that it requested on a new file.
+pub(super) fn with_grants(
     cx: &mut LeaseContext<'_>,
     operation: &Operation,
     mut answer: Answer,
-) -> Result<(), KvError> {
+) -> Result<Answer, KvError> {
     let Operation {
         header,
         body,
@@ -96,8 +98,7 @@ fn respond(
         ..
     } = operation;
     if *joined {
-        cx.env.respond(operation.asker(), answer);
-        return Ok(());
+        return Ok(answer);
     }
     if let Some(kind) = operations::wanted_lease(body) {
         if let Answer::Meta(Ok(MetaReply::Made {
@@ -124,6 +125,5 @@ fn respond(
         (CommandBody::Meta(op), Answer::Meta(Ok(_))) => view_grants::after_change(cx, header, op)?,
         (_, _) => None,
     };
-    cx.env.respond(operation.asker(), answer.with_views(views));
-    Ok(())
+    Ok(answer.with_views(views))
 }

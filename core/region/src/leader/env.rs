@@ -135,6 +135,15 @@ impl Env {
         self.jobs.remove(&token)
     }
 
+    /// Continues a job that was taken, under its token.
+    pub(super) fn restore_job(&mut self, token: Token, job: Job) {
+        self.jobs.insert(token, job);
+    }
+
+    pub(super) fn job(&self, token: Token) -> Option<&Job> {
+        self.jobs.get(&token)
+    }
+
     pub(super) fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.values()
     }

@@ -4,8 +4,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::command::Applied;
-use polyfs_schema::kv::KvError;
-use polyfs_schema::request::{Answer, Refusal};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::request::{Answer, MetaQuery, Refusal, RequestBody};
+use polyfs_schema::security::Rights;
 use polyfs_schema::txn::{TxnId, TxnReply};
 
 use super::coordinator::Obstacle;
@@ -17,7 +18,7 @@ use super::pending::{Incoming, Job, Restricted};
 use super::port::{Input, Output, Token};
 use super::reclaim::Reclaim;
 use super::transaction::Stage;
-use super::{admission, completion, copy, intents, operations, queries, restricted};
+use super::{admission, completion, copy, early_replies, intents, operations, queries, restricted};
 
 pub(super) fn handle(
     reclaim: &mut Reclaim,
@@ -35,15 +36,15 @@ pub(super) fn handle(
             asker,
             request,
             payload,
-        } => admission::admit(parts, cx, incoming(asker, request, payload))?,
+        } => on_request(parts, cx, None, incoming(asker, request, payload))?,
         Input::TokenRequest {
             asker,
             rights,
             request,
             payload,
-        } => {
-            let incoming = incoming(asker, request, payload);
-            restricted::authorize(parts, cx, Restricted { rights, incoming }, false)?;
+        } => on_request(parts, cx, Some(rights), incoming(asker, request, payload))?,
+        Input::Replicated { entries } => {
+            early_replies::on_replicated(&mut parts.uncommitted, cx, entries)?;
         }
         Input::Applied { token, applied } => on_applied(parts, cx, token, applied)?,
         Input::Unknown { token } => on_unknown(parts, cx, token),
@@ -81,6 +82,33 @@ pub(super) fn handle(
     Ok(())
 }
 
+/// Admits a request, on a state with the entries of its session's early replies (P24).
+fn on_request(
+    parts: &mut Parts,
+    cx: &mut LeaseContext<'_>,
+    rights: Option<Rights>,
+    incoming: Incoming,
+) -> Result<(), KvError> {
+    let header = &incoming.request.header;
+    // Its slot's response would pass for a committed one.
+    if parts.uncommitted.is_answered(header) {
+        cx.env.refuse(incoming.asker, Refusal::Busy);
+        return Ok(());
+    }
+    let is_feed = matches!(
+        incoming.request.body,
+        RequestBody::MetaQuery(MetaQuery::Feed(_))
+    );
+    let own = (parts.uncommitted.last_answered().filter(|_| !is_feed))
+        .map(|last| (parts.uncommitted).for_session(cx.state, header.session, last));
+    let state = own.as_ref().map_or(cx.state, |it| it as &dyn KvRead);
+    let cx = &mut cx.with_state(state);
+    match rights {
+        Some(rights) => restricted::authorize(parts, cx, Restricted { rights, incoming }, false),
+        None => admission::admit(parts, cx, incoming),
+    }
+}
+
 fn on_applied(
     parts: &mut Parts,
     cx: &mut LeaseContext<'_>,
@@ -89,9 +117,21 @@ fn on_applied(
 ) -> Result<(), KvError> {
     parts.quota.release(token);
     cx.views.applied(token);
+    parts.uncommitted.on_ended(token);
     parts.followers.on_applied(cx.env.now.mono);
     match cx.env.take_job(token) {
         Some(Job::Operation(operation)) => completion::on_applied(parts, cx, operation, applied)?,
+        Some(Job::Answered(operation, answer)) => {
+            debug_assert!(
+                matches!(&applied, Applied::Answer(result) if *result == answer),
+                "an early reply is the entry's result (P24): {answer:?}, {applied:?}"
+            );
+            parts.lock_waiters.on_applied(cx, &operation, &answer)?;
+        }
+        Some(Job::SkipNumbers) => {
+            let waiting = parts.uncommitted.on_skipped(true);
+            admit_all(parts, cx, waiting)?;
+        }
         Some(Job::Coordinate { txn, stage }) => on_stage_applied(parts, cx, txn, stage, applied)?,
         Some(Job::FinishHere { txn }) => {
             let unblocked = parts.blocked.take(cx.env, txn);
@@ -173,6 +213,7 @@ fn on_stage_applied(
 fn on_unknown(parts: &mut Parts, cx: &mut LeaseContext<'_>, token: Token) {
     parts.quota.release(token);
     cx.views.unknown(token, cx.env.last_token());
+    parts.uncommitted.on_ended(token);
     match cx.env.take_job(token) {
         Some(Job::Operation(operation)) => cx.env.refuse(operation.asker(), NOT_LEADER),
         Some(Job::Coordinate { txn, .. }) => parts.coordinator.on_unknown(cx.env, txn),
@@ -183,8 +224,13 @@ fn on_unknown(parts: &mut Parts, cx: &mut LeaseContext<'_>, token: Token) {
         Some(Job::RecoverTail(recovery)) => tails::fail(cx.env, recovery),
         Some(Job::Unseal(chunk, _)) => parts.unseals.fail(cx.env, chunk),
         Some(Job::RaiseEra(volume)) => parts.eras.fail(cx.env, volume, &Refusal::Busy),
+        Some(Job::SkipNumbers) => {
+            for incoming in parts.uncommitted.on_skipped(false) {
+                cx.env.refuse(incoming.asker, NOT_LEADER);
+            }
+        }
         Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
-        | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..))
+        | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..) | Job::Answered(..))
         | Some(Job::Reclaim { .. } | Job::End { .. } | Job::Unawaited)
         | None => {}
     }

@@ -9,9 +9,10 @@
 //! |---|---|
 //! | `events`, `reclaim` | inputs, timers and background work |
 //! | `restricted`, `admission`, `participant` | checking and routing a request |
+//! | `early_replies` | responses before the commit |
 //! | `completion`, `queries`, `intents`, `replies`, `operations` | a request from its start to its response |
 //! | `parts` | holds the components of the next layer |
-//! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `absences`, `quota` | the state of requests that wait |
+//! | `coordinator`, `blocked`, `eras`, `unseal`, `directories`, `delegations`, `absences`, `quota`, `uncommitted` | the state of requests that wait |
 //! | `prefetch`, `snapshot_reads`, `feed`, `followers`, `copy`, `view_grants`, `commits` | special requests; the views and hints in a response |
 //! | `leases` | content leases, takeovers and failover |
 //! | `changes`, `views`, `sessions` | proposals that wait for view recalls; the holders of views; renewal numbers |
@@ -29,6 +30,7 @@ mod copy;
 mod delegations;
 mod deletions;
 mod directories;
+mod early_replies;
 mod env;
 mod eras;
 mod events;
@@ -55,11 +57,13 @@ mod steady_clock;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod uncommitted;
 mod unseal;
 mod view_grants;
 mod views;
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::command::CommandBody;
@@ -79,6 +83,7 @@ use self::parts::Parts;
 use self::pending::Job;
 use self::port::{AbsentSessions, Input, Output, Token};
 use self::reclaim::Reclaim;
+use self::uncommitted::Uncommitted;
 use crate::{lazy_ends, record};
 
 /// The leader of one region. After each input the driver drains the outputs and rearms its timer.
@@ -99,7 +104,10 @@ impl Leader {
         let descriptor = record::descriptor(state)?;
         let mut env = Env::new(config, descriptor, record::level(state)?, seed, now);
         let leases = LeaseParts::new(&env, state)?;
-        let mut parts = Parts::default();
+        let mut parts = Parts {
+            uncommitted: Uncommitted::new(state)?,
+            ..Parts::default()
+        };
         parts.coordinator.recover(&mut env, state)?;
         Ok(Self {
             reclaim: Reclaim::new(now.mono),
@@ -140,6 +148,16 @@ impl Leader {
         self.env.is_disk_full = is_full;
     }
 
+    /// Reports whether the driver can collect receipts sooner than the commit. It must also call [`Self::set_applied`].
+    pub const fn set_receipts(&mut self, has_receipts: bool) {
+        self.parts.uncommitted.has_receipts = has_receipts;
+    }
+
+    /// Reports the last index of each earlier Raft term that the committed log is known to have.
+    pub fn set_term_ends(&mut self, ends: Vec<(u64, u64)>) {
+        self.parts.uncommitted.term_ends = ends;
+    }
+
     /// Enforces the quotas that `source` reports.
     pub fn set_quotas(&mut self, source: Arc<dyn QuotaSource>) {
         self.parts.quota.set_source(source);
@@ -161,6 +179,7 @@ impl Leader {
         input: Input,
     ) -> Result<(), KvError> {
         self.env.now = now;
+        self.parts.uncommitted.advance(&mut self.env);
         if let Input::Request { request, .. } | Input::TokenRequest { request, .. } = &input {
             self.env.compare_clocks(state, &request.header)?;
         }
@@ -211,7 +230,18 @@ impl Leader {
 
     /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.env.poll_output()
+        let output = self.env.poll_output()?;
+        if let Output::Propose { token, command, .. } = &output {
+            self.parts
+                .uncommitted
+                .on_proposed(&self.env, *token, command);
+        }
+        Some(output)
+    }
+
+    /// The index after which the driver must collect receipts for the log's entries. [`Input::Replicated`] must follow.
+    pub fn poll_receipts(&mut self) -> Option<u64> {
+        self.parts.uncommitted.poll_receipts(&self.env)
     }
 
     /// The next read that a copy or an unseal needs from any data region. [`Input::SourceRead`] must follow.

@@ -4,10 +4,13 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use polyfs_schema::command::CommandBody;
+use polyfs_schema::early::{ReplyMode, Sequencing};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
 use polyfs_schema::request::{Header, LeaseKind, MetaOp, Refusal, Request, RequestBody};
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
@@ -40,9 +43,13 @@ pub(super) fn start(
         request: Request { header, body },
         payload,
     } = incoming;
-    let body = match body {
-        RequestBody::MetaOp(op) => CommandBody::Meta(op),
-        RequestBody::DataOp(op) => CommandBody::Data(op),
+    let (body, mode, payload) = match body {
+        RequestBody::MetaOp(op) => (
+            CommandBody::Meta(op),
+            Sequencing::of(&payload).mode,
+            Bytes::new(),
+        ),
+        RequestBody::DataOp(op) => (CommandBody::Data(op), ReplyMode::Committed, payload),
         RequestBody::MetaQuery(_)
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
@@ -62,14 +69,16 @@ pub(super) fn start(
         }
     }
     // A file that was created under an earlier leader may have been leased to another session since.
-    let joined = wanted_lease(&body).is_some()
-        && slot::recorded(cx.state, header.session, header.slot)?.is_some();
+    let joined = matches!(mode, ReplyMode::Resend { .. })
+        || wanted_lease(&body).is_some()
+            && slot::recorded(cx.state, header.session, header.slot)?.is_some();
     let mut operation = Operation {
         recipient: Recipient::Client(asker),
         header,
         body,
         payload,
         joined,
+        mode,
     };
     parts
         .lock_waiters
@@ -130,7 +139,7 @@ pub(super) fn propose_if_leased(
     let Some(ino) = missing_lease(cx, session, &operation.body) else {
         return propose(parts, cx, operation, Vec::new());
     };
-    if dir_lease::created_by(cx.state, session, ino)? {
+    if precedes_reassertion(cx, &operation) || dir_lease::created_by(cx.state, session, ino)? {
         return propose(parts, cx, operation, Vec::new());
     }
     if let Some(answer) = slot::recorded(cx.state, session, slot)? {
@@ -147,6 +156,26 @@ pub(super) fn propose_if_leased(
         cx.env.read_index(Job::Unleased(operation));
     }
     Ok(())
+}
+
+/// Whether it is a resend from a session that has yet to reassert its leases, which it does only afterwards. The earlier
+/// leader has checked its lease and recalled the views that it changes, and apply checks its fence (P24).
+fn precedes_reassertion(cx: &LeaseContext<'_>, operation: &Operation) -> bool {
+    matches!(operation.mode, ReplyMode::Resend { .. })
+        && cx.inheritance.is_unasserted(operation.header.session)
+}
+
+/// Whether it is a resent removal whose name no longer has the same inode. Apply refuses to change an inode whose views were
+/// not recalled, so a name that changes later leads here again.
+fn misses_victim(cx: &LeaseContext<'_>, operation: &Operation) -> Result<bool, KvError> {
+    let (ReplyMode::Resend { victim }, CommandBody::Meta(op)) = (operation.mode, &operation.body)
+    else {
+        return Ok(false);
+    };
+    let Header { session, slot, .. } = operation.header;
+    Ok(invalidation::victim(cx.state, op)? != victim
+        && slot::recorded(cx.state, session, slot)?.is_none()
+        && !planted!("early_resend_unchecked"))
 }
 
 /// The file whose content this would change without the exclusive lease. Apply checks again, through the fence.
@@ -167,6 +196,10 @@ pub(super) fn propose(
     operation: Operation,
     mut inos: Vec<Ino>,
 ) -> Result<(), KvError> {
+    if misses_victim(cx, &operation)? {
+        cx.env.refuse(operation.asker(), Refusal::Changed);
+        return Ok(());
+    }
     match &operation.body {
         CommandBody::Meta(op) => inos.extend(invalidation::by_op(cx.state, op)?),
         CommandBody::Prepare { steps, .. } => inos.extend(invalidation::by_steps(steps)),
@@ -209,13 +242,18 @@ pub(super) fn propose(
         }
     }
     let aside = operation.header.aside.clone();
-    cx.propose_change(Change {
+    let is_recalled = precedes_reassertion(cx, &operation);
+    let change = Change {
         payload: operation.payload.clone(),
         job: Job::Operation(operation),
         command,
         inos,
         aside: &aside,
-    });
+    };
+    match is_recalled {
+        true => cx.propose_resend(change),
+        false => cx.propose_change(change),
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::command::CommandBody;
+use polyfs_schema::early::ReplyMode;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::request::{Header, Refusal, Request, RequestBody};
 use polyfs_schema::txn::TxnRequest;
@@ -53,6 +54,7 @@ pub(super) fn start(
         body,
         payload: Bytes::new(),
         joined: false,
+        mode: ReplyMode::Committed,
     };
     operations::propose(parts, cx, operation, Vec::new())
 }

@@ -10,6 +10,7 @@ use super::eras::EraGate;
 use super::followers::Followers;
 use super::lock_waiters::LockWaiters;
 use super::quota::QuotaGate;
+use super::uncommitted::Uncommitted;
 use super::unseal::UnsealGate;
 
 /// Each part uses only those listed after it, and a [`LeaseContext`](super::leases::context::LeaseContext).
@@ -26,4 +27,5 @@ pub(super) struct Parts {
     pub(super) closes: Closes,
     pub(super) commits: Commits,
     pub(super) quota: QuotaGate,
+    pub(super) uncommitted: Uncommitted,
 }

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::command::CommandBody;
+use polyfs_schema::early::ReplyMode;
 use polyfs_schema::erasure::AttemptId;
 use polyfs_schema::ids::{Fence, SessionId, VolumeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::OpenTail;
-use polyfs_schema::request::{Assertion, ChunkName, Header, MetaReply, Request};
+use polyfs_schema::request::{Answer, Assertion, ChunkName, Header, MetaReply, Request};
 use polyfs_schema::security::Rights;
 use polyfs_schema::time::Instant;
 use polyfs_schema::txn::TxnId;
@@ -26,6 +27,10 @@ pub(super) enum Job {
     Query(Query),
     /// An operation waits to be proposed or applied.
     Operation(Operation),
+    /// An operation that has had this early reply waits to be applied.
+    Answered(Operation, Answer),
+    /// Inode numbers are being skipped.
+    SkipNumbers,
     /// An operation lacks its lease. The leader confirms its leadership before it reports that.
     Unleased(Operation),
     /// A token's request for a missing inode waits for a read index.
@@ -99,6 +104,10 @@ pub(super) struct Query {
     pub(super) flushed: SortedMap<Ino, Attr>,
     /// When it last began to wait for a flush.
     pub(super) flush_since: Option<Instant>,
+    /// The index of the last early reply that its sender knows of, or 0.
+    pub(super) after: u64,
+    /// The entries of all early replies from before its arrival are applied.
+    pub(super) has_waited: bool,
 }
 
 /// A result that was read past intents. It is valid if their transactions were undecided at that time, so the leader asks
@@ -118,6 +127,8 @@ impl Query {
             tentative: None,
             flushed: SortedMap::new(),
             flush_since: None,
+            after: 0,
+            has_waited: false,
         }
     }
 
@@ -136,6 +147,7 @@ pub(super) struct Operation {
     /// The request is a retry that joined an earlier attempt. Leadership was not confirmed after it arrived, so the
     /// response grants no lease or view.
     pub(super) joined: bool,
+    pub(super) mode: ReplyMode,
 }
 
 /// The recipient of an operation's result.
@@ -156,6 +168,7 @@ impl Operation {
             body,
             payload: Bytes::new(),
             joined: false,
+            mode: ReplyMode::Committed,
         }
     }
 

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_schema::command::{Applied, Command};
+use polyfs_schema::command::{Applied, Command, LoggedCommand};
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{Answer, Assertion, ChunkName, MetaQuery, Recall, Renewed, Request};
@@ -114,6 +114,11 @@ pub enum Input {
         request: Request,
         /// The request's bulk data.
         payload: Bytes,
+    },
+    /// The result of [`Leader::poll_receipts`](super::Leader::poll_receipts).
+    Replicated {
+        /// Consecutive entries, with their indexes, that no single failure can lose. Empty if receipts are missing.
+        entries: Vec<(u64, LoggedCommand)>,
     },
 }
 

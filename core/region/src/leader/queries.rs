@@ -7,6 +7,8 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::erasure::ReadReply;
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::KvError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataOp, DataQuery, MetaQuery, MetaReply, Refusal, RequestBody,
 };
@@ -19,11 +21,44 @@ use super::port::Asker;
 use super::{absences, feed, intents, operations, prefetch, replies, snapshot_reads};
 use crate::query::{self, DataFound, Miss};
 
+/// Runs a query with its session's early replies in effect. If it concerns those to others, it waits for their commit (P24).
 pub(super) fn run(
     parts: &mut Parts,
     cx: &mut LeaseContext<'_>,
     query: Query,
 ) -> Result<(), KvError> {
+    if matches!(query.request.body, RequestBody::MetaQuery(_))
+        && parts.uncommitted.awaits_resends(cx, query.session())
+    {
+        // It waits for no particular inode.
+        cx.waiters.await_grace(Ino(0), query);
+        return Ok(());
+    }
+    let last = parts.uncommitted.last_answered();
+    let (RequestBody::MetaQuery(asked), Some(last), false) =
+        (&query.request.body, last, query.has_waited)
+    else {
+        return run_on_state(parts, cx, query);
+    };
+    let after = if planted!("early_own_query_overtakes") {
+        0
+    } else {
+        query.after
+    };
+    let own = (parts.uncommitted).for_session(cx.state, query.session(), after);
+    // The leader serves prefetches and change logs by itself, and a read past an intent continues on the applied state.
+    let reads_more = matches!(
+        query::meta(&own, asked, &[], query.session())?,
+        Err(Miss::Blocked(_) | Miss::Error(FsError::Invalid))
+    );
+    if reads_more || own.has_met_watched() && !planted!("early_others_overtake") {
+        parts.uncommitted.wait(cx.env, last, query);
+        return Ok(());
+    }
+    run_on_state(parts, &mut cx.with_state(&own), query)
+}
+
+fn run_on_state(parts: &mut Parts, cx: &mut LeaseContext<'_>, query: Query) -> Result<(), KvError> {
     if cx.sessions.is_ending(query.session()) {
         // It arrived before the end of its session, which must leave no lease behind.
         cx.env.refuse(query.asker, Refusal::SessionEnded);

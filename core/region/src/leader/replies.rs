@@ -161,6 +161,7 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         | MetaQuery::PrefetchDir { .. }
         | MetaQuery::PrefetchEntries { .. }
         | MetaQuery::Feed(_)
+        | MetaQuery::Committed { .. }
         | MetaQuery::ReadLink { .. }
         | MetaQuery::ReadDir { .. }
         | MetaQuery::GetXattr { .. }

@@ -7,7 +7,6 @@ mod held;
 mod missed_clears;
 mod missed_writes;
 mod namespace;
-mod patch;
 mod paths;
 mod repair;
 mod resealed;
@@ -34,7 +33,6 @@ use polyfs_schema::txn::{Decision, TxnId};
 pub use self::held::{extract, visit_held_ranges, written_length};
 pub use self::missed_clears::TailClears;
 pub use self::missed_writes::DataSurvivor;
-pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::{PathIndex, Paths};
 pub use self::repair::{Draft, RepairContext, Repairs, Warnings, repair_spilling};
 pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
@@ -44,6 +42,8 @@ pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 pub use super::open_tail::{end as tail_end, get as open_tail};
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
+pub use polyfs_overlay::Patch;
+pub use polyfs_schema::recovery::{Edits, Extract};
 
 /// Records read at a time.
 const PAGE: usize = 256;

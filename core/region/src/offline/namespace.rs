@@ -20,6 +20,7 @@ use super::repair::{Draft, Repairs, at};
 use super::{PathIndex, Paths, Scan, decode, ino_in};
 use crate::entry::{self, Entry, Fragment};
 use crate::inode::{self, Inode};
+use crate::numbers;
 use crate::spill::{Scratch, SpillMap};
 
 struct Tree<'d, 'a> {
@@ -259,7 +260,7 @@ impl Tree<'_, '_> {
             self.repairs.last_change,
         )?;
         inode::put(state, ino, &made)?;
-        inode::claim_number(state, ino)
+        numbers::claim(state, ino)
     }
 
     /// Names `child` in `dir`, with a numeric suffix if the name is taken.
@@ -289,7 +290,7 @@ impl Tree<'_, '_> {
             return Ok(());
         }
         let place = volume.root.place();
-        let home = inode::next_number(&at(self.meta, place)?.state, place)?;
+        let home = numbers::next(&at(self.meta, place)?.state, place)?;
         let home =
             home.ok_or_else(|| KvError::Failed("no inode number is left for lost+found".into()))?;
         // Private: the lost directories above these files may have restricted access to them.

@@ -24,6 +24,7 @@ use super::missed_writes::{self, DataSurvivor};
 use super::{
     Edits, Extract, Patch, Scan, chunk_in, content, decode, missed_clears, namespace, unwritten,
 };
+use crate::numbers;
 use crate::snapshot::{era, old_records};
 use crate::spill::Scratch;
 use crate::{
@@ -322,7 +323,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), 
 }
 
 fn retire_version(home: &mut Patch<'_>, ino: Ino, version: u64) -> Result<(), KvError> {
-    inode::claim_number(home, ino)?;
+    numbers::claim(home, ino)?;
     if let Some(mut stale) = inode::get(home, ino)?.filter(|it| it.change < version) {
         stale.change = version;
         inode::put(home, ino, &stale)?;

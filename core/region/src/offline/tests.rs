@@ -20,6 +20,7 @@ use polyfs_spill::Scratch;
 
 use super::*;
 use crate::mem::MemKv;
+use crate::numbers;
 use crate::step::{self, EntryContext};
 use crate::{self as region, audit, fences, garbage};
 
@@ -199,7 +200,7 @@ fn stale_metadata_reuses_no_inode_number_chunk_version_or_fence() {
         .unwrap();
     }
     let (after, repairs) = repaired(&regions);
-    let next = inode::next_number(&after[0], ROOT.place()).unwrap();
+    let next = numbers::next(&after[0], ROOT.place()).unwrap();
     assert!(next > Some(unknown), "an inode number is issued twice");
     assert_eq!(inode::expect(&after[0], known).unwrap().change, 9);
     assert!(fences::trusted_from(&after[0]).unwrap() > Fence(70));

@@ -294,9 +294,8 @@ impl MetaOp {
             Self::Takeover { ino, .. } | Self::RecoverTail { ino, .. } => {
                 Footprint { access: Access::Cluster, ..Footprint::changing(*ino) }
             }
-            Self::Feed(_) | Self::EndSessions(_) | Self::AdmitSession { .. } | Self::EndSession { .. } => {
-                Footprint::new(None, Access::Cluster)
-            }
+            Self::Feed(_) | Self::EndSessions(_) | Self::AdmitSession { .. } | Self::EndSession { .. }
+            | Self::SkipNumbers => Footprint::new(None, Access::Cluster),
         }
     }
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::attr::{Attr, DirPart, Name, NewInode, SetAttr};
-use crate::data::{ChunkName, Run};
+use crate::data::{ChunkName, LogPosition, Run};
 use crate::ids::{Fence, SessionId, VolumeId};
 use crate::lease::{Claim, Grant, LeaseKind, Seen};
 use crate::locks::HeldLock;
 use crate::op_batch::{OpBatch, OpBatchReply};
 use crate::open_tail::{TailEnd, TailId};
-use crate::place::{Bucket, Cookie, Ino, Salt};
+use crate::place::{Bucket, Cookie, Ino, Place, Salt};
 use crate::time::Timestamp;
 use crate::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
 
@@ -84,6 +84,9 @@ pub enum MetaQuery {
     Clone(crate::clone::CloneQuery),
     /// [`Self::PrefetchDir`] for the entries that follow `after`. It also serves the holder of the directory's lease. Level 8.
     PrefetchEntries { dir: Ino, after: Cookie },
+    /// Waits until an entry that got an early reply is committed. It fails with `NotFound` if the entry may be lost. `place`
+    /// is the region's first, which a split leaves with it (P24). Level 11.
+    Committed { place: Place, entry: LogPosition },
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.
@@ -96,7 +99,8 @@ pub enum MetaOp {
     Reserve { buckets: Vec<Bucket> },
     /// Creates an inode and its entry. For a directory, `home` is a reserved number and a new salt; other inodes get a
     /// number at their entry's place during apply. Unless `exclusive`, an existing regular file is opened instead. `lease`
-    /// requests its content lease. From level 5, apply places a directory without a `home` in this region.
+    /// requests its content lease. From level 5, apply places a directory without a `home` in this region. From level 11,
+    /// another inode may have a `home` whose number [`Self::SkipNumbers`] has skipped.
     Make {
         dir: Ino,
         salt: Salt,
@@ -244,6 +248,8 @@ pub enum MetaOp {
         locks: Vec<HeldLock<LockOwner>>,
         delegate: Option<u64>,
     },
+    /// Skips the inode numbers that an earlier leader may have given out in early replies (P24). Level 11.
+    SkipNumbers,
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

@@ -97,6 +97,7 @@ impl RequestBody {
         matches!(
             self.plain(),
             Self::LeaseDone(_)
+                | Self::MetaQuery(MetaQuery::Committed { .. })
                 | Self::MetaOp(
                     MetaOp::ReturnLocks { .. }
                         | MetaOp::Deferred(DeferredOp::Apply { .. } | DeferredOp::Release { .. })

@@ -138,6 +138,8 @@ pub enum RaftCall<R: RaftTypes> {
         /// At most 16 pages.
         pages: PageMask,
     },
+    /// Asks whether the receiver has this entry of the sender's term, durable or not. It waits briefly for it. Level 11.
+    Receipt(R::LogId),
 }
 
 impl<R: RaftTypes> RaftCall<R> {
@@ -165,7 +167,8 @@ impl<R: RaftTypes> RaftCall<R> {
             | Self::SnapshotPiece(_)
             | Self::CatchUpBegin { .. }
             | Self::CatchUp { .. }
-            | Self::ReadPages { .. } => None,
+            | Self::ReadPages { .. }
+            | Self::Receipt(_) => None,
         }
     }
 }
@@ -288,6 +291,8 @@ pub enum RaftReply<R: RaftTypes> {
         /// The pages, concatenated.
         content: Bytes,
     },
+    /// The replica has the entry, and nothing keeps it from writing it. Level 11.
+    Receipt,
 }
 
 /// Why an append stream ends.

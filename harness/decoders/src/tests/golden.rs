@@ -68,6 +68,7 @@ fn wire_types(sampler: &mut Sampler) {
     sampler.visit::<(security::TlsMode, security::SecurityReport)>();
     sampler.visit::<(vfs::Call, vfs::Reply)>();
     sampler.visit::<condition::Condition>();
+    sampler.visit::<(early::Sequencing, early::EarlyReply)>();
     sampler.visit::<(finding::Finding, status::Health, place::NameHash)>();
 }
 

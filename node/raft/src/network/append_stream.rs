@@ -439,6 +439,7 @@ where
         let mono = self.log.runtime().now().mono;
         let mut followers = self.followers.lock();
         let waits = now < end
+            && mono >= *self.state.receipts_until.lock()
             && self.sent_bulk.is_none_or(|at| now >= at + BUSY_FOR)
             && followers.transferred != Some(self.vote)
             && followers.may_wait(self.id, &self.electorate(), mono);

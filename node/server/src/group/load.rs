@@ -66,6 +66,12 @@ impl Load {
 /// Counts a request with a payload of `bytes`, if it writes.
 pub(super) fn count_write(counts: &WriteCounts, group: GroupId, request: &Request, bytes: usize) {
     let (body, session) = (request.body.plain(), request.header.session);
+    // The payload of a metadata request is no file data.
+    let bytes = if matches!(body, RequestBody::DataOp(_)) {
+        bytes
+    } else {
+        0
+    };
     if bytes > 0
         && let Some(volume) = place_of(body).and_then(|it| it.pool())
     {

@@ -12,6 +12,7 @@ use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::leading::Leading;
+use polyfs_raft::receipts;
 use polyfs_raft::replica::Replica;
 use polyfs_region::leader::port::{Input, Output};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -73,6 +74,7 @@ impl<R: Runtime> Driver<R> {
         };
         let now = self.runtime.now();
         leading.set_disk_full(self.replica.state().reserve_only());
+        leading.set_receipts(!self.is_data_region() && receipts::are_useful(&self.replica));
         // A transaction lives for 32 of these, which then covers its commits.
         leading.set_round_trip(self.replica.round_trip() + self.replica.allowance().commit() / 8);
         let level = leading.update_level(self.links.gate().level().unwrap_or(Level::BASE));
@@ -108,6 +110,15 @@ impl<R: Runtime> Driver<R> {
         while let Some((token, query)) = leading.poll_source_read() {
             self.spawn_input(self.router.clone().read_source(token, query));
         }
+        if let Some(after) = leading.poll_receipts() {
+            let (replica, term) = (self.replica.clone(), self.term);
+            receipts::expect(&replica);
+            self.spawn_input(async move {
+                let entries = receipts::collect(&replica, term, after).await;
+                let entries = entries.unwrap_or_default();
+                Input::Replicated { entries }
+            });
+        }
         self.leading = Some(leading);
         for output in outputs {
             self.active_at = now.mono;
@@ -117,6 +128,13 @@ impl<R: Runtime> Driver<R> {
         self.read_round(self.runtime.now().mono);
         self.gate
             .set_idle(self.askers.is_empty().then_some(self.term));
+    }
+
+    /// The last index of each earlier term that the committed log is known to have.
+    pub(super) fn term_ends(&self) -> Vec<(u64, u64)> {
+        let history = self.replica.fork_guard().committed_history();
+        let ends = history.into_iter().flat_map(|it| it.term_ends());
+        ends.map(|end| (end.term, end.index)).collect()
     }
 
     /// Completes the turn that runs on another thread, if any.

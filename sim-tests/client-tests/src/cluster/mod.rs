@@ -1,6 +1,6 @@
 //! The fixture: real clients and region leaders, a scripted master, and a network in simulated time.
 //!
-//! A leader commits each proposal at once. Methods without a mount act on mount 0.
+//! A leader commits each proposal at once, unless [`Config::sync`] is set. Methods without a mount act on mount 0.
 
 mod inspect;
 mod master;
@@ -59,6 +59,8 @@ pub(crate) struct Config {
     pub request_latency: Duration,
     /// The latency towards a mount.
     pub response_latency: Duration,
+    /// The time from a proposal to its commit. Receipts take none.
+    pub sync: Duration,
     /// Each region has a second replica that serves reads, and the transport reports every lost message.
     pub has_follower: bool,
     /// Draws the latency of each message. Three nodes then lead two metadata regions and two data regions.
@@ -75,6 +77,7 @@ impl Config {
             write_back_bytes_max: 1 << 20,
             request_latency: Duration::ZERO,
             response_latency: Duration::ZERO,
+            sync: Duration::ZERO,
             has_follower: false,
             seed: None,
         }
@@ -157,6 +160,7 @@ pub(crate) struct Cluster {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Delivery,
+    Commit(GroupId),
     LeaderTimer(GroupId),
     MountTimer(usize),
     MasterTimer,
@@ -313,13 +317,17 @@ impl Cluster {
             .filter_map(|it| Some((self.clients[it].poll_timeout()?.0, Event::MountTimer(it))));
         let delivery = self.network.next_due().map(|at| (at, Event::Delivery));
         let master = self.master.timeout().map(|at| (at, Event::MasterTimer));
-        let next = leaders.chain(mounts).chain(delivery).chain(master).min();
+        let commits = (self.regions.iter())
+            .filter_map(|(group, region)| Some((region.next_commit()?, Event::Commit(*group))));
+        let timers = leaders.chain(mounts).chain(master);
+        let next = timers.chain(delivery).chain(commits).min();
         let Some((at, event)) = next.filter(|(at, _)| *at <= end) else {
             return false;
         };
         self.advance_to(at.max(self.now.mono));
         match event {
             Event::Delivery => {}
+            Event::Commit(group) => self.commit_next(group),
             Event::LeaderTimer(group) => self.drive_leader(group, leader::Input::Tick),
             Event::MountTimer(mount) => self.drive_client(mount, Input::Tick),
             Event::MasterTimer => {

@@ -1,6 +1,6 @@
 //! Drives the regions: their leaders, their splits and their follower.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use polyfs_region::mem::MemKv;
 use polyfs_region::query::DataFound;
 use polyfs_region::snapshot::{era, old_pages};
 use polyfs_region::{self as region, Root, replica_read, split};
-use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
+use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor, LoggedCommand};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::kv::KvRead as _;
 use polyfs_schema::level::Level;
@@ -39,6 +39,8 @@ pub(crate) struct Region {
     pub node: Option<NodeId>,
     /// The index of the last entry.
     applied: u64,
+    /// The proposals that wait for their commit, and when that is.
+    log: VecDeque<(Instant, Token, Command, Bytes)>,
 }
 
 /// The condition of the second replica.
@@ -78,7 +80,22 @@ impl Region {
             state,
             node: Some(LEADER),
             applied: 0,
+            log: VecDeque::new(),
         }
+    }
+
+    pub(super) fn next_commit(&self) -> Option<Instant> {
+        self.log.front().map(|(due, ..)| *due)
+    }
+
+    /// The result of collecting receipts, if the leader wants them.
+    fn receipts(&mut self) -> Option<Input> {
+        self.leader.poll_receipts()?;
+        let level = self.leader.level();
+        let commands = self.log.iter().map(|(_, _, command, _)| command.clone());
+        let logged = commands.map(|command| LoggedCommand { level, command });
+        let entries = (self.applied + 1..).zip(logged).collect();
+        Some(Input::Replicated { entries })
     }
 
     fn apply(&mut self, command: &Command, payload: &Bytes) -> Applied {
@@ -440,7 +457,9 @@ impl Cluster {
         let now = self.now_offset_by(self.faults.clock_offsets.0);
         let region = self.regions.get_mut(&group).unwrap();
         let leader = &mut region.leader;
-        if self.config.has_follower {
+        let has_slow_commits = !self.config.sync.is_zero();
+        leader.set_receipts(has_slow_commits);
+        if self.config.has_follower || has_slow_commits {
             leader.set_applied(TERM, region.applied);
         }
         leader.handle_input(now, &region.state, input).unwrap();
@@ -451,6 +470,15 @@ impl Cluster {
         while let Some(output) = self.region(group).leader.poll_output() {
             self.on_leader_output(group, output);
         }
+        if let Some(receipts) = self.region(group).receipts() {
+            self.drive_leader(group, receipts);
+        }
+    }
+
+    pub(super) fn commit_next(&mut self, group: GroupId) {
+        let (_, token, command, payload) = self.region(group).log.pop_front().unwrap();
+        let applied = self.commit(group, command, &payload);
+        self.drive_leader(group, Input::Applied { token, applied });
     }
 
     /// Reads the source of a copy, or the end of an open tail.
@@ -492,8 +520,12 @@ impl Cluster {
                 command,
                 payload,
             } => {
-                let applied = self.commit(group, command, &payload);
-                self.drive_leader(group, Input::Applied { token, applied });
+                let due = self.now.mono + self.config.sync;
+                let log = &mut self.region(group).log;
+                log.push_back((due, token, command, payload));
+                if self.config.sync.is_zero() {
+                    self.commit_next(group);
+                }
             }
             Output::ReadIndex { token } => self.drive_leader(group, Input::ReadReady { token }),
             Output::Answer {

@@ -38,6 +38,8 @@ pub(super) struct Admin {
     process: RefCell<Process>,
     /// How many commands have drained or removed a node. Only those may lower the number of voters.
     pub(super) removals: Cell<usize>,
+    /// The volumes that it creates have replicated metadata, unless they defer.
+    pub(super) replicates: Cell<bool>,
 }
 
 impl Admin {
@@ -46,6 +48,7 @@ impl Admin {
         Self {
             world: bed.world().clone(),
             process: process.into(),
+            replicates: Cell::new(false),
             removals: Cell::new(0),
         }
     }
@@ -161,12 +164,16 @@ impl Admin {
         is_deferred: bool,
         is_exclusive: bool,
     ) -> VolumeInfo {
-        let create = |access, (name, choices): (String, [(Setting, bool); 2])| async move {
+        let create = |access, (name, choices): (String, [(Setting, bool); 3])| async move {
             let created = volume::create(&access, &name, &VolumeOptions::default()).await?;
             volume::configure(&access, &created, &choices).await
         };
         let choices = [
             (Setting::DeferredMetadata, is_deferred),
+            (
+                Setting::ReplicatedMetadata,
+                self.replicates.get() && !is_deferred,
+            ),
             (Setting::Exclusive, is_exclusive),
         ];
         let arguments = (name.to_owned(), choices);

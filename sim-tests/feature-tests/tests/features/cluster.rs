@@ -53,8 +53,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(bed: Testbed, features: BTreeSet<Feature>, journal: Journal) -> Self {
+        let admin = Admin::start(&bed);
+        admin
+            .replicates
+            .set(features.contains(&Feature::Replicated));
         Self {
-            admin: Admin::start(&bed),
+            admin,
             idle_guests: bed.guests()[1..].to_vec().into(),
             disk_cache: DiskCache::default(),
             calls: PendingCalls::default(),
@@ -210,6 +214,12 @@ impl Cluster {
         self.sealed_blocks()
             .iter()
             .any(|it| it.0.volume() == volume)
+    }
+
+    /// Whether a leader has prepared for early replies, which it does when it can give the first.
+    pub(super) fn replies_early(&self) -> bool {
+        let skips = self.collect(|state| Ok(Vec::from_iter(state.get(&key::skips())?)));
+        !skips.is_empty()
     }
 
     pub(super) fn open_tails(&self) -> usize {

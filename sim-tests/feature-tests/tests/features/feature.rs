@@ -51,6 +51,7 @@ pub(super) enum Feature {
     Occupants,
     ReusedNames,
     FailedVoters,
+    Replicated,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -100,6 +101,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Occupants, 30),
     (Feature::ReusedNames, 30),
     (Feature::FailedVoters, 25),
+    (Feature::Replicated, 50),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -161,6 +163,7 @@ pub(super) const MARKS: &Table = &[
             "snapshot between a loss and its report",
         ],
     ),
+    ("replicated metadata", &["replies before the commit"]),
     (
         "snapshots",
         &[

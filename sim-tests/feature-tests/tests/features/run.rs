@@ -158,6 +158,7 @@ async fn phases(workload: &mut Workload) {
     let cluster = Rc::clone(&workload.cluster);
     populate(workload).await;
     work(workload).await;
+    (cluster.journal).mark_if(cluster.replies_early(), "replies before the commit");
     super::session_ends::probe(&cluster).await;
     let is_recovered = cluster.has(Feature::Recover) && recovery::lose_quorum(workload).await;
     if !is_recovered {

@@ -15,7 +15,10 @@ use crate::diagnosis::IoCause;
 use crate::env::Env;
 use crate::metadata::cache::MetadataCache;
 use crate::notices::{LossCause, Notice};
+use crate::ops::await_commits::AwaitCommits;
 use crate::port::{CallId, Output};
+use crate::requests::uncommitted::Ending;
+use crate::tasks::Continuation;
 use crate::timers::Wake;
 
 /// Bounds the queue for a driver that never polls it.
@@ -139,7 +142,20 @@ fn notify(metadata: &MetadataCache, env: &mut Env, ino: Ino, loss: Option<LossCa
 }
 
 /// Replies to a call. Attributes include uncommitted writes.
-pub(crate) fn send(cx: &mut ContentContext<'_>, id: CallId, outcome: Outcome) {
+pub(crate) fn send(cx: &mut ContentContext<'_>, id: CallId, mut outcome: Outcome) {
+    match cx.requests.uncommitted.end_call(id, outcome.is_ok()) {
+        Ending::Reply => {}
+        Ending::Await(query) => {
+            cx.env.deadlines.extend(cx.env.now.mono, id);
+            let wait = AwaitCommits { query, outcome };
+            return cx.tasks.spawn(Continuation::Reply(id), wait);
+        }
+        Ending::Fail => {
+            let cause = IoCause::WritesLost(LossCause::NotCommitted);
+            cx.env.causes.set(id, cause);
+            outcome = Err(FsError::Io);
+        }
+    }
     cx.env.deadlines.ended(id);
     cx.env.contexts.remove(&id);
     if let Some(ino) = cx.files.capabilities.remove(&id) {

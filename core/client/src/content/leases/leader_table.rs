@@ -76,6 +76,8 @@ pub(in crate::content) struct Leaders {
     pub(in crate::content) dormancy: Dormancy,
     /// The regions that were told this session's volume unasked.
     pub(super) informed: SortedSet<GroupId>,
+    /// A new leader waits for a reassertion, which waits for resends.
+    pub(super) withholds_reassertion: bool,
 }
 
 impl Leaders {

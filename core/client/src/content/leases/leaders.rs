@@ -263,6 +263,13 @@ pub(super) fn renew_grant(cx: &mut ContentContext<'_>, route: &Route) {
     drive(cx);
 }
 
+/// Changes that had early replies are committed, so a reassertion that waited for them may follow (P24).
+pub(crate) fn resume_reassertion(files: &mut ContentCache, env: &mut Env) {
+    if core::mem::take(&mut files.leaders.withholds_reassertion) {
+        send_frames_soon(files, env);
+    }
+}
+
 fn send_frames_soon(files: &mut ContentCache, env: &mut Env) {
     files.leaders.frames_at = None;
     env.timers.set(env.now.mono, Wake::Leases);

@@ -85,9 +85,9 @@ pub(crate) fn after_session_loss(cx: &mut ContentContext<'_>, ino: Ino) {
     queue::advance(cx, ino);
 }
 
-/// Discards the dirty data of a file whose locks were lost, and fails its calls. Its job must have ended.
-pub(crate) fn after_lock_loss(cx: &mut ContentContext<'_>, ino: Ino) {
-    discard_dirty(cx, ino, FsError::Io, LossCause::Locks);
+/// Discards the dirty data of a file whose handles were revoked, and fails its calls. Its job must have ended.
+pub(crate) fn after_revocation(cx: &mut ContentContext<'_>, ino: Ino, cause: LossCause) {
+    discard_dirty(cx, ino, FsError::Io, cause);
     pages::mark_stale(cx.files, ino);
     for call in cx.files.take_calls(ino) {
         replies::fail_waiting(cx, &call, FsError::Io);

@@ -49,7 +49,13 @@ pub(crate) fn on_response(
         if is_new && !cx.regions.knows(by.group, epoch) {
             cx.session.update_map(cx.env);
         }
-        if renewed.waits {
+        // While the leader waits for this mount, it admits no other change that could prevent a resend (P24).
+        if renewed.waits
+            && cx.requests.uncommitted.may_resend(by, places)
+            && !planted!("early_resend_overtaken")
+        {
+            cx.files.leaders.withholds_reassertion = true;
+        } else if renewed.waits {
             assertions.extend(assertion(cx.files, cx.env, by, places));
         }
         extend_confirmed(cx, &frame, renewed);

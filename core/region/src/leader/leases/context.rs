@@ -104,7 +104,7 @@ pub(crate) struct LeaseContext<'a> {
     pub(crate) views: &'a mut ViewTable,
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) env: &'a mut Env,
-    /// The replica's applied state.
+    /// The replica's applied state. A session's requests also see the entries of its early replies.
     pub(crate) state: &'a dyn KvRead,
 }
 
@@ -118,11 +118,35 @@ impl LeaseContext<'_> {
         }
     }
 
-    /// See [`Changes::propose`].
+    /// Proposes a change once the views that conflict with it are gone.
     pub(crate) fn propose_change(&mut self, change: Change<'_>) {
         let inherited = self.inheritance.has_views();
-        self.changes
-            .propose(self.env, self.views, inherited, change);
+        self.changes.hold(self.env, self.views, inherited, change);
+        self.changes.propose_ready(self.env, inherited);
+    }
+
+    /// As [`Self::propose_change`], without waiting for the views of earlier leaders.
+    pub(crate) fn propose_resend(&mut self, change: Change<'_>) {
+        self.changes.hold(self.env, self.views, false, change);
+        let inherited = self.inheritance.has_views();
+        self.changes.propose_ready(self.env, inherited);
+    }
+
+    /// The same components with another state.
+    pub(crate) const fn with_state<'a>(&'a mut self, state: &'a dyn KvRead) -> LeaseContext<'a> {
+        LeaseContext {
+            marks: self.marks,
+            takeovers: self.takeovers,
+            waiters: self.waiters,
+            inheritance: self.inheritance,
+            holders: self.holders,
+            leases: self.leases,
+            changes: self.changes,
+            views: self.views,
+            sessions: self.sessions,
+            env: self.env,
+            state,
+        }
     }
 
     /// Continues the queries and changes that waited for the grants of earlier leaders.

@@ -124,7 +124,7 @@ impl Inheritance {
         sessions.filter(|session| self.awaits(*session))
     }
 
-    pub(super) fn is_unasserted(&self, session: SessionId) -> bool {
+    pub(crate) fn is_unasserted(&self, session: SessionId) -> bool {
         self.unasserted.contains(&session)
     }
 

@@ -99,7 +99,7 @@ impl Waiters {
     }
 
     /// Makes the query wait until no other session can use an earlier leader's lease.
-    pub(super) fn await_grace(&mut self, ino: Ino, query: Query) {
+    pub(crate) fn await_grace(&mut self, ino: Ino, query: Query) {
         let ticket = self.insert(ino, query);
         self.awaiting_grace.insert(ticket);
     }

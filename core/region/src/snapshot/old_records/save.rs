@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_collections::Entry;
 use polyfs_collections::SortedMap;
+use polyfs_overlay::Observed;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::Ino;
@@ -14,7 +15,6 @@ use polyfs_schema::snapshot::OldRecord;
 use polyfs_schema::stored::Stored as _;
 
 use super::version;
-use crate::observed::Observed;
 use crate::snapshot::era::{self, RegionEra};
 use crate::volume_boundary::volume_of;
 

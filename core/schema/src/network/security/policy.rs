@@ -148,6 +148,7 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | MetaQuery::ListXattr { ino }
             | MetaQuery::TestLock { ino, .. } => inode(ino, None),
             MetaQuery::ReadDir { dir, .. } | MetaQuery::Part { dir } => inode(dir, None),
+            MetaQuery::Committed { .. } => (Access::Read, Target::None),
             MetaQuery::Feed(_)
             | MetaQuery::Named { .. }
             | MetaQuery::Clone(_)

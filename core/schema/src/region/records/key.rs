@@ -9,6 +9,8 @@
 //! | 0x03 | session seen or ended | session | every region |
 //! | 0x04 | session admitted to leases | session | meta |
 //! | 0x05 | number counter | bucket | meta |
+//! | 0x05 | how often numbers were skipped | - | meta |
+//! | 0x05 | the skips that a counter includes | bucket, 0 | meta |
 //! | 0x06 | last time stamped | - | meta |
 //! | 0x07 | last transaction carried out as a participant | session, slot | meta |
 //! | 0x08 | fences drawn and doubted | - | meta |
@@ -170,6 +172,18 @@ pub fn admitted(session: SessionId) -> Vec<u8> {
 #[must_use]
 pub fn counter(bucket: Bucket) -> Vec<u8> {
     Key::of(Kind::Counter).u32(bucket.0).0
+}
+
+/// How often the region has skipped inode numbers.
+#[must_use]
+pub fn skips() -> Vec<u8> {
+    Key::of(Kind::Counter).0
+}
+
+/// How many of those skips a bucket's counter includes.
+#[must_use]
+pub fn counted_skips(bucket: Bucket) -> Vec<u8> {
+    Key(counter(bucket)).u8(0).0
 }
 
 /// The timestamp of the last applied entry.

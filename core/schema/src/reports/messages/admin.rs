@@ -138,7 +138,9 @@ messages! {
             => "a region is split at this many requests per second";
         MovesPerNode = "moves_per_node", "replicas that a node receives at a time, and as many that it sends";
         MoveRate = "move_rate", "how fast a node sends replicas to others";
-        DefaultMetadata = "default_metadata", "the metadata mode of new volumes: durable or deferred";
+        DefaultMetadata = "default_metadata",
+            "the metadata mode of new volumes: durable or deferred"
+            => "the metadata mode of new volumes: durable, replicated or deferred";
         ..Other;
         ScrubRate = "scrub_rate", "how fast a node verifies its data; auto is 32MB/s for the weekly scrub, and unlimited for a requested one";
     }

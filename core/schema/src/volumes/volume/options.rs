@@ -34,6 +34,9 @@ pub enum Setting {
     RootSnapshotDir = 3,
     /// Mounts raise inotify events for the changes of other mounts. Level 10; from level 11, they do so anyway.
     Notify = 4,
+    /// Metadata calls return once all voters have the change in memory, unless [`Self::DeferredMetadata`] is on. Below level
+    /// 11, they wait until it is durable.
+    ReplicatedMetadata = 5,
     /// They raise none, unless [`Self::Notify`] is on. A release that does not know it raises none either.
     NoNotify = 8,
     /// In a backup: the cluster had feature level 11, so [`Self::SnapshotDir`] was a choice and not the default.
@@ -107,11 +110,12 @@ impl SettingChoices {
         Self { switches, timeout }
     }
 
-    /// `base` with the chosen parts. An exclusive volume that becomes shared stops deferring metadata, unless that is chosen.
+    /// `base` with the chosen parts. An exclusive volume that becomes shared gets durable metadata, unless another mode is chosen.
     #[must_use]
     pub fn over(&self, mut base: VolumeSettings) -> VolumeSettings {
         if base.has(Setting::Exclusive) && self.switches.contains(&(Setting::Exclusive, false)) {
             base = base.with(Setting::DeferredMetadata, false);
+            base = base.with(Setting::ReplicatedMetadata, false);
         }
         base.with_all(&self.switches)
             .with_timeout(self.timeout.unwrap_or(base.timeout()))

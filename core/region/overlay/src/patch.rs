@@ -1,11 +1,11 @@
-//! Region state in memory: an extract of a replica's records, and edits on top of read-only state.
+//! Edits in memory, on top of read-only state.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_collections::CompactSort as _;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
-pub use polyfs_schema::recovery::{Edits, Extract};
+use polyfs_schema::recovery::Edits;
 use polyfs_schema::request::ChunkName;
 
 fn no_content<T>() -> Result<T, KvError> {
@@ -16,8 +16,10 @@ fn no_content<T>() -> Result<T, KvError> {
 
 /// Writable records over read-only state.
 pub struct Patch<'a> {
-    pub(super) base: &'a dyn KvRead,
-    pub(super) edits: Edits,
+    /// The state below the edits.
+    pub base: &'a dyn KvRead,
+    /// The new value of each changed key, unless it is deleted.
+    pub edits: Edits,
 }
 
 impl<'a> Patch<'a> {
@@ -28,7 +30,9 @@ impl<'a> Patch<'a> {
         Self { base, edits }
     }
 
-    pub(crate) fn into_edits(self) -> Edits {
+    /// The changes that it has collected.
+    #[must_use]
+    pub fn into_edits(self) -> Edits {
         self.edits
     }
 }

@@ -9,9 +9,12 @@ use polyfs_schema::request::ChunkName;
 /// Gets the state before a change, the key, and its new value unless it is deleted.
 type Observer<'a> = dyn FnMut(&dyn KvRead, &[u8], Option<&[u8]>) -> Result<(), KvError> + 'a;
 
-pub(crate) struct Observed<'a> {
-    pub(crate) state: &'a mut dyn Kv,
-    pub(crate) observe: &'a mut Observer<'a>,
+/// A state with an observer.
+pub struct Observed<'a> {
+    /// The state that is read and changed.
+    pub state: &'a mut dyn Kv,
+    /// It is called before each change.
+    pub observe: &'a mut Observer<'a>,
 }
 
 impl KvRead for Observed<'_> {
