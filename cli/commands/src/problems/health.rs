@@ -19,6 +19,9 @@ type Explanation = (String, Remedy);
 pub(crate) fn headline(facts: &Facts) -> &'static str {
     let has = |is_it: fn(&HealthReason) -> bool| facts.reasons.iter().any(is_it);
     match facts.master().map(|it| it.health) {
+        None if facts.error.as_ref().is_some_and(hides_health) => {
+            "This command cannot reach a cluster. Mounts that are running may still work."
+        }
         None if facts.all_respond() => {
             "Files cannot be read or written, although all nodes respond."
         }
@@ -33,6 +36,11 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
         _ if has(is_about_calls) => "Calls of some mounts are stuck or have failed.",
         _ => "All files are available, with reduced redundancy.",
     }
+}
+
+/// Whether the search has ended without learning anything about the nodes.
+const fn hides_health(error: &FindError) -> bool {
+    !matches!(error, FindError::Lost(_) | FindError::NoMember { .. })
 }
 
 #[rustfmt::skip]

@@ -444,6 +444,16 @@ fn a_missing_cluster_has_the_commands_of_the_installation() {
 }
 
 #[test]
+fn a_dead_waypoint_is_not_reported_as_an_outage() {
+    let is_outage = |error| {
+        let facts = Facts::of_error(error, Hosts::local());
+        super::health::headline(&facts).starts_with("Files cannot be read")
+    };
+    assert!(!is_outage(FindError::NoWaypoint(Vec::new())));
+    assert!(is_outage(FindError::Lost(ClusterId::default())));
+}
+
+#[test]
 fn no_recovery_is_advised_while_all_nodes_respond() {
     let mut facts = headless(3);
     assert!(!facts.reasons.contains(&HealthReason::RecoveryHint));
