@@ -53,6 +53,10 @@ OVERFLOW = 0x4000
 DELAYS: list[float] = []
 
 
+class SplitRenameError(Exception):
+    """A rename has arrived as a delete and a create, as it may if its two regions log it far apart."""
+
+
 class Watcher:
     """An inotify instance. It shows each event as its kind and its path below `root`."""
 
@@ -87,6 +91,8 @@ class Watcher:
             if all(event in rest for event in wanted):
                 DELAYS.append(time.monotonic() - started)
                 return events
+            if any(it.startswith("to ") and f"create {it[3:]}" in events for it in wanted):
+                raise SplitRenameError(wanted, events)
             assert time.monotonic() - started < 60, (wanted, events)
             events += self.read(1)
 
@@ -111,9 +117,7 @@ def await_events(path: str, writable: str) -> None:
     watcher.close()
 
 
-def check_kinds() -> None:
-    sh("mkdir b/d b/e; echo 1 >b/single")
-    watcher = Watcher("a", "d", "e")
+def make_each_change(watcher: Watcher) -> None:
     for script, *wanted in (
         ("echo 1 >d/f", "create d/f", "modify d/f", "close d/f"),
         ("echo 2 >>d/f", "modify d/f", "close d/f"),
@@ -130,6 +134,16 @@ def check_kinds() -> None:
         ("cat ../a/d/link; rm d/link", "delete d/link"),
     ):
         watcher.expect(f"cd b; {script}", *wanted)
+
+
+def check_kinds() -> None:
+    sh("mkdir b/d b/e; echo 1 >b/single")
+    watcher = Watcher("a", "d", "e")
+    try:
+        make_each_change(watcher)
+    except SplitRenameError:
+        watcher.expect("rm -rf b/d/* b/e/* b/outside; mkdir b/d/end; rmdir b/d/end", "delete d/end")
+        make_each_change(watcher)
     assert os.listdir("a/d") == ["symlink"] and not os.listdir("a/e")
     assert Path("a/outside").read_text() == "3\n"
     passed("each kind of change in a watched directory")
