@@ -263,6 +263,7 @@ mod tests {
                 "-ho",
                 "planted!(\"[a-z_0-9]*\")",
                 "--",
+                "client",
                 "core",
                 "store",
                 "node",
