@@ -531,7 +531,8 @@ impl Client {
     /// The requests that are stuck on the cluster or that it has recently failed, as of the last input. The driver must tick
     /// every second unless the client [is dormant](Self::is_dormant): a longer gap counts as a pause of the process.
     pub fn troubles(&mut self) -> Vec<Trouble> {
-        requests::troubles::list(&self.parts.request_context())
+        let calls = calls::waits::of_old_calls(&mut self.parts);
+        requests::troubles::list(&mut self.parts.request_context(), &calls)
     }
 
     /// For how long write-back has been stuck. Zero if none is under way.

@@ -1,18 +1,18 @@
-//! Finds the requests that are stuck on the cluster, and remembers those that it has failed.
+//! Finds the requests that are stuck on the cluster and the calls that it serves too slowly, and remembers those that it has failed.
 //!
 //! These are not the cluster's fault, and do not count:
 //!
 //! * the time before this process was paused, and that in which it heard from no node and lost its session, if the request
 //!   then completes soon
 //! * waits for another mount's lease or lock, and for free space
-//! * waits in the mount's own queues, where the requests ahead count instead
+//! * a request's wait in the mount's own queues, where the requests ahead count instead
 //! * requests that no call depends on
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::SESSION_TERM;
@@ -23,8 +23,9 @@ use polyfs_schema::time::Instant;
 use super::context::RequestContext;
 use super::pending::{Owner, PendingRequest};
 use super::waits;
-use crate::diagnosis::RequestState;
+use crate::diagnosis::{RequestState, Resource, Wait};
 use crate::ids::RequestId;
+use crate::port::CallId;
 
 /// While requests are open, the driver ticks every second. A gap this long is a pause of the process.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
@@ -36,6 +37,9 @@ const FAILURE_LIFE: Duration = Duration::from_secs(10);
 const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// An unresponsive mount has lost everything that it held by then.
 const HOLDER_WAIT_MAX: Duration = SESSION_TERM.saturating_mul(2);
+
+/// A call is reported this long after it was first seen, even if it makes progress. Status then shows it within 10 s of its start.
+const SLOW_AFTER: Duration = Duration::from_secs(7);
 
 /// A region, and whether the requests only read.
 type Key = (GroupId, bool);
@@ -56,6 +60,8 @@ pub(crate) struct Troubles {
     failures: SortedMap<Key, Failures>,
     /// The first and the last of each region's latest series of responses that came too late for a lease.
     late: SortedMap<GroupId, (Instant, Instant)>,
+    /// Since when each running call has waited for nothing but the cluster.
+    calls: SortedMap<CallId, Instant>,
     last_input: Instant,
     /// The first and the last of the latest series of responses from nodes.
     contact: (Instant, Instant),
@@ -96,6 +102,18 @@ impl Troubles {
         self.late
             .retain(|_, (_, last)| now.since(*last) < FAILURE_LIFE);
         self.late.entry(region).or_insert((now, now)).1 = now;
+    }
+
+    /// Updates the running calls, and returns those that were also running at the previous check.
+    pub(crate) fn old_calls(
+        &mut self,
+        now: Instant,
+        running: impl Iterator<Item = CallId>,
+    ) -> Vec<CallId> {
+        let earlier = core::mem::take(&mut self.calls);
+        (self.calls).extend(running.map(|id| (id, earlier.get(&id).copied().unwrap_or(now))));
+        let old = self.calls.keys().filter(|id| earlier.contains_key(id));
+        old.copied().collect()
     }
 
     fn add_failure(&mut self, now: Instant, key: Key, since: Instant, is_data_lost: bool) {
@@ -154,8 +172,36 @@ pub(crate) fn on_response(
     }
 }
 
-/// The current troubles, the worst first.
-pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
+/// The regions and waits of those `calls` that have taken too long, in however many requests.
+fn slow_calls(cx: &mut RequestContext<'_>, calls: &[(CallId, Wait)]) -> Vec<(GroupId, Duration)> {
+    let now = cx.env.now.mono;
+    let is_refused = |at| now.since(at) < REFUSAL_INTERVAL_MAX;
+    let open = cx.requests.open.values();
+    let refused =
+        open.filter(|it| it.space == Space::Meta && it.retry.busy.is_some_and(is_refused));
+    let contended = refused.filter_map(|it| Some(cx.regions.find(it.space, it.place)?.group));
+    let (contended, troubles) = (SortedSet::from_iter(contended), &mut cx.requests.troubles);
+    let mut slow = Vec::new();
+    for (id, wait) in calls {
+        let since = troubles.calls.entry(*id).or_insert(now);
+        let is_excused = wait.resource == Resource::Lock
+            || matches!(
+                wait.state,
+                Some(RequestState::NoSession | RequestState::NoSpace)
+            )
+            || wait.region.is_some_and(|it| contended.contains(&it));
+        if is_excused {
+            *since = now;
+        }
+        let waited = now.since(troubles.resumed.max(*since));
+        slow.extend(wait.region.zip((waited >= SLOW_AFTER).then_some(waited)));
+    }
+    slow
+}
+
+/// The current troubles, the worst first. `calls` are the [old ones](Troubles::old_calls).
+pub(crate) fn list(cx: &mut RequestContext<'_>, calls: &[(CallId, Wait)]) -> Vec<Trouble> {
+    let (slow, cx) = (slow_calls(cx, calls), &*cx);
     let (now, troubles) = (cx.env.now.mono, &cx.requests.troubles);
     let mut found = SortedMap::new();
     for (key, failures) in &troubles.failures {
@@ -192,6 +238,14 @@ pub(crate) fn list(cx: &RequestContext<'_>) -> Vec<Trouble> {
             // A lost file must not hide that the region is stuck.
             trouble.is_data_lost = false;
         }
+    }
+    let stuck = found.values().filter(|it| it.stuck > 0);
+    let stuck = SortedSet::from_iter(stuck.map(|it| it.region));
+    for (region, waited) in slow.into_iter().filter(|it| !stuck.contains(&it.0)) {
+        // They advance, so this is no outage of reads either.
+        let trouble = (found.entry((region, false))).or_insert(Trouble::new(region, false));
+        (trouble.waited, trouble.is_data_lost) = (trouble.waited.max(waited), false);
+        trouble.stuck += 1;
     }
 
     let mut found = Vec::from_iter(found.into_values());

@@ -19,7 +19,7 @@ use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
 
-use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
+use super::survey::{GroupSurvey, Leader, ReplicaSurvey, Survey};
 use super::volume_health::VolumeHealth;
 use super::{ALIVE_WITHIN, Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::domains::indispensable;
@@ -218,6 +218,35 @@ impl Survey<'_> {
             && voters().any(|held| self.nodes[held.site].placed > UNPACED_REPLICAS_MAX)
     }
 
+    /// The healthy voters that a group needs, if it has so many `voters`.
+    fn voters_needed(&self, info: &GroupSurvey<'_>, voters: usize) -> usize {
+        // A lack of tagged nodes has its own reason, and no repair to wait for.
+        let least = match info.goal.tier {
+            0 => info.goal.voters.min(self.settings.replicas),
+            _ => 1,
+        };
+        match info.goal.is_raised {
+            true => info.target_voters.min(voters).max(least),
+            false => info.target_voters.max(least),
+        }
+    }
+
+    /// Whether the voters that the state records are too few. It records new ones only after their change is committed.
+    pub(super) fn lacks_recorded_voters(&self, info: &GroupSurvey<'_>) -> bool {
+        let old = info.replicas.iter().filter(|held| held.role == Role::Voter);
+        old.clone().count() < self.voters_needed(info, old.count())
+    }
+
+    /// Whether a change that makes a group redundant is uncommitted, or has yet to reach some voter.
+    fn is_growing(&self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> bool {
+        let is_behind = |held: &ReplicaSurvey<'_>| {
+            held.votes() && (held.member).is_some_and(|it| it.matched < leader.report.last_log)
+        };
+        let is_changing = leader.report.joint || info.replicas.iter().any(is_behind);
+        is_changing && self.lacks_recorded_voters(info)
+            || (info.replicas.iter()).any(|held| self.controller.lag.lacks_new_voters(held))
+    }
+
     fn tally(&self) -> Tally {
         let mut tally = Tally::default();
         for info in self.groups.iter().filter(|info| !info.is_written_off()) {
@@ -257,20 +286,8 @@ impl Survey<'_> {
             } else if self.tiers[tier].topology.survives_any_zone(all) {
                 tally.zone_bound += usize::from(self.indispensable_zone(info).is_some());
             }
-            // A lack of tagged nodes has its own reason, and no repair to wait for.
-            let least = if info.goal.tier == 0 {
-                info.goal.voters.min(self.settings.replicas)
-            } else {
-                1
-            };
-            let needed = |voters: usize| match info.goal.is_raised {
-                true => info.target_voters.min(voters).max(least),
-                false => info.target_voters.max(least),
-            };
-            // Until a joint change is committed, the group still depends on its old voters, which the state records.
-            let old = info.replicas.iter().filter(|held| held.role == Role::Voter);
-            let (should, old) = (needed(all), old.count());
-            let is_growing = leader.report.joint && old < needed(old);
+            let (should, is_growing) =
+                (self.voters_needed(info, all), self.is_growing(info, leader));
             tally.under_replicated += usize::from(live - unhealthy < should || is_growing);
             tally.single_vote += usize::from(all == 1 && should > 1 && self.has_several_nodes());
         }

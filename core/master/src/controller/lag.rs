@@ -30,6 +30,8 @@ struct Target {
     is_late: bool,
     /// There was a previous target.
     follows_another: bool,
+    /// It includes the entry with which the group has gained the voters that it lacked.
+    has_new_voters: bool,
 }
 
 impl Target {
@@ -54,6 +56,8 @@ impl Lag {
     pub(super) fn next(&self, survey: &Survey<'_>) -> Self {
         let mut targets = SortedMap::new();
         for info in &survey.groups {
+            let is_joint = info.leader.is_some_and(|it| it.report.joint);
+            let is_growing = !is_joint && survey.lacks_recorded_voters(info);
             for held in &info.replicas {
                 let old = self.0.get(&held.replica).copied();
                 let open_at = survey.now;
@@ -66,12 +70,22 @@ impl Lag {
                     {
                         None
                     }
-                    Some((_, member)) if old.is_some_and(|it| member.matched < it.index) => kept,
+                    Some((leader, member)) if old.is_some_and(|it| member.matched < it.index) => {
+                        kept.map(|old| match is_growing && !old.has_new_voters {
+                            true => Target {
+                                index: leader.report.last_log,
+                                has_new_voters: true,
+                                ..old
+                            },
+                            false => old,
+                        })
+                    }
                     Some((leader, _)) => Some(Target {
                         index: leader.report.last_log,
                         since: survey.now,
                         open_at,
                         follows_another: old.is_some(),
+                        has_new_voters: is_growing,
                         is_late: old.map_or_else(
                             || has_unknown_lag(survey, held),
                             |it| it.is_missed(survey.now, held),
@@ -82,6 +96,12 @@ impl Lag {
             }
         }
         Self(targets)
+    }
+
+    /// Whether a voter has yet to receive the change of membership that has made its group redundant.
+    pub(super) fn lacks_new_voters(&self, held: &ReplicaSurvey<'_>) -> bool {
+        let (target, matched) = (self.0.get(&held.replica), held.member.map(|it| it.matched));
+        held.votes() && target.is_some_and(|it| it.has_new_voters && matched < Some(it.index))
     }
 
     /// Whether a voter would delay commits if its group had to rely on it.

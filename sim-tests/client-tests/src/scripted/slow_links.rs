@@ -88,6 +88,24 @@ fn a_copy_is_sent_once_and_fills_the_link() {
     }
 }
 
+/// No request is stuck, since each makes progress.
+#[test]
+fn an_fsync_that_trickles_is_reported_within_ten_seconds() {
+    let (mut net, file) = shaped(10, 2);
+    copy(&mut net, file, 20);
+    let call = start_sync(&mut net, file.0);
+    for second in 1..=9 {
+        net.pass(SECOND);
+        net.input(Input::Tick);
+        let troubles = net.clients[0].troubles();
+        assert!(!net.has_finished(call));
+        assert_eq!(troubles.is_empty(), second < 8, "{second} s: {troubles:?}");
+        assert!(troubles.iter().all(|it| !it.is_read), "it is no outage");
+    }
+    finish(&mut net, call);
+    assert_eq!(net.clients[0].troubles(), []);
+}
+
 #[test]
 fn a_writer_is_slowed_to_the_commit_rate() {
     let (mut net, file) = shaped(10, 40);

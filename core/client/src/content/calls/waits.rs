@@ -1,15 +1,26 @@
 //! Explains the delay of calls that wait for a file.
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 
 use super::queued::ContentCall;
-use crate::content::state::cache::Barrier;
+use crate::content::state::cache::{Barrier, ContentCache};
 use crate::content::state::context::ContentContext;
 use crate::diagnosis::{Resource, Wait};
 use crate::ids::TaskId;
 use crate::port::CallId;
 use crate::requests::pending::Owner;
 use crate::requests::waits::behind;
+
+/// The file that each queued call and each sync waits for.
+pub(crate) fn files_of_calls(files: &ContentCache) -> SortedMap<CallId, Ino> {
+    let mut calls = SortedMap::new();
+    for (ino, file) in &files.by_ino {
+        calls.extend(file.queue.iter().map(|call| (call.id(), *ino)));
+        calls.extend(file.back.syncs.iter().map(|sync| (sync.id, *ino)));
+    }
+    calls
+}
 
 /// The wait of a call without a request of its own. `None` if it does not wait for this file.
 pub(crate) fn of_call(cx: &mut ContentContext<'_>, ino: Ino, id: CallId) -> Option<Wait> {

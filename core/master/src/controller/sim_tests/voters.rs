@@ -9,6 +9,7 @@ use super::super::*;
 use super::copy_only::start;
 use super::world::World;
 use super::{join, stable};
+use crate::entry::{Entry, Role};
 
 /// A cluster with a voter of every group on every node, of which those in `dead` are past `dead_after`.
 fn with_dead(nodes: u64, dead: &[u64]) -> World {
@@ -37,6 +38,41 @@ fn assert_voters(world: &World, all: usize, running: usize) {
 fn assert_status(world: &mut World, text: &str) {
     let why = world.health().why;
     assert!(why.iter().any(|line| line.contains(text)), "{why:?}");
+}
+
+#[test]
+fn status_is_not_ok_before_every_voter_has_the_new_membership() {
+    let (mut world, group) = (stable(1, 3), GroupId::MASTER);
+    assert_eq!(world.settle(), Ok(()));
+    let leader = world.groups[&group].leader;
+    let mut voters = world.voters(group).into_iter();
+    let replica = voters.find(|it| Some(*it) != leader).unwrap();
+    // The world stands still, apart from its heartbeats.
+    let mut verdict = |role, missing| {
+        (world.state).apply(Entry::SetRole {
+            group,
+            replica,
+            role,
+        });
+        let known = world.groups.get_mut(&group).unwrap();
+        for (id, (_, matched)) in &mut known.members {
+            *matched = known.last_log - if *id == replica { missing } else { 0 };
+        }
+        for _ in 0..3 {
+            world.step += 1;
+            world.report();
+        }
+        let now = world.now().mono;
+        world.controller.health(now, &world.state).verdict
+    };
+    assert_eq!(verdict(Role::Learner, 1), Verdict::Degraded);
+    assert_eq!(verdict(Role::Voter, 1), Verdict::Degraded);
+    assert_eq!(verdict(Role::Voter, 0), Verdict::Ok);
+    assert_eq!(
+        verdict(Role::Voter, 1),
+        Verdict::Ok,
+        "a short lag is normal"
+    );
 }
 
 #[test]
