@@ -310,6 +310,10 @@ fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, recorders: Recorders)
             true => drawn.made_elastic(&world),
             false => drawn,
         };
+        let drawn = match Plan::is_large(seed) {
+            true => drawn.made_large(),
+            false => drawn,
+        };
         let cluster = Cluster::with_recorders(world, other.unwrap_or(drawn), recorders);
         let formed = cluster.form().await;
         select(

@@ -125,6 +125,20 @@ impl Plan {
         seed % 500 >= 300
     }
 
+    /// Whether a seed's world has at least seven machines, and so five voters for metadata: one in five, from 20,000 on.
+    /// Lower seeds are named by tests and planted bugs.
+    pub(super) const fn is_large(seed: u64) -> bool {
+        seed >= 20_000 && seed % 5 == 3
+    }
+
+    /// The same world with seven to nine nodes.
+    pub(super) fn made_large(mut self) -> Self {
+        if self.nodes < 7 {
+            self.nodes = 7 + self.nodes % 3;
+        }
+        self
+    }
+
     /// The same world, and it splits, moves, loses nodes and gets new ones.
     pub(super) fn made_elastic(mut self, world: &World) -> Self {
         let below = |bound: u64| usize::try_from(world.random() % bound).expect("few");

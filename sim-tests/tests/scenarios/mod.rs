@@ -1,5 +1,7 @@
 //! What seeds of clusters have found, or meet too seldom, each as a small plan of its own.
 
+mod large;
+
 use std::ops::Range;
 
 use polyfs_model::marks::Marks;
