@@ -20,6 +20,8 @@ struct Context {
     clocks: BTreeMap<NodeId, MachineClock>,
     recorder: Recorder,
     disk_cipher: Option<StoreCipher>,
+    /// By how much periodic timers are too long.
+    rest_error_percent: i32,
     cleanups: Vec<Box<dyn FnOnce()>>,
     /// Values that must not outlive the run, with their descriptions.
     tracked: Vec<(String, Weak<dyn Any>)>,
@@ -50,6 +52,15 @@ pub(crate) fn encrypt_disks(is_encrypted: bool) {
 
 pub(crate) fn disk_cipher() -> Option<StoreCipher> {
     CONTEXT.with_borrow(|context| context.disk_cipher.clone())
+}
+
+pub(crate) fn set_rest_error(percent: i32) {
+    CONTEXT.with_borrow_mut(|context| context.rest_error_percent = percent);
+}
+
+/// The length of a periodic timer, in percent of the requested one.
+pub(crate) fn rest_percent() -> u32 {
+    CONTEXT.with_borrow(|context| 100_u32.saturating_add_signed(context.rest_error_percent))
 }
 
 /// Registers a function for [`clean_up`].

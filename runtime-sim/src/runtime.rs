@@ -83,4 +83,8 @@ impl Runtime for SimRuntime {
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send {
         Sleep::truly(self.clock.true_span(span))
     }
+
+    fn rest(&self, span: Duration) -> impl Future<Output = ()> + Send {
+        self.sleep(span * crate::context::rest_percent() / 100)
+    }
 }

@@ -30,8 +30,8 @@ const CAUTIOUS_ROUNDS: u32 = 3;
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
 /// An idle window halves after this plus two round trips, because TCP's own window shrinks too.
 const IDLE: Duration = Duration::from_millis(200);
-/// A wait for an acknowledgement that exceeds two round trips by this much may be a TCP retransmission.
-const RETRANSMISSION: Duration = Duration::from_millis(180);
+/// A wait that exceeds two round trips by this much may be a TCP retransmission. Flow control queues less.
+pub(crate) const RETRANSMISSION: Duration = Duration::from_millis(180);
 /// A path that has had three such waits within this time loses packets.
 const LOSSES_WITHIN: Duration = Duration::from_secs(8);
 
@@ -185,6 +185,13 @@ impl Window {
     pub fn transit(&self) -> Duration {
         self.latest
             .saturating_sub(self.shortest.map_or(self.latest, |(least, _)| least))
+    }
+
+    /// How long an acknowledgement takes now, with all queues.
+    #[must_use]
+    pub fn latency(&self, now: Instant) -> Duration {
+        let oldest = self.flights.front().map(|it| now.since(it.sent));
+        self.latest.max(oldest.unwrap_or_default())
     }
 
     /// Whether a ping should go out with the next frame: the round trip is unknown, old, or seems to have grown.

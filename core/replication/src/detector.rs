@@ -1,5 +1,7 @@
 //! The failure detector: judges a node against its peers, by the delays of its real work (docs/design/failure-detection.md).
 //!
+//! Disks, links and timers have one meter: the time without a completion while work waits. Load does not lengthen it.
+//!
 //! ```text
 //!             repeatedly late              the disk completes nothing
 //!  Healthy ──────────────────▶ Slow ─────────────────────────────────▶ Stalled
@@ -11,6 +13,7 @@
 //! A node that is no slower than its peers stays healthy, and its [`Allowance`] extends its deadlines instead. No safety rule
 //! depends on either.
 
+mod disks;
 mod gauge;
 mod links;
 #[cfg(test)]
@@ -22,23 +25,26 @@ use core::time::Duration;
 
 use polyfs_schema::condition::{Condition, Fitness, PeerReport, Resource};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::limits::{FAST_RATE, STALLED_DISK};
+use polyfs_schema::limits::STALLED_DISK;
 use polyfs_schema::time::Instant;
 
+pub use self::disks::DiskWork;
+use self::disks::Disks;
 use self::gauge::{Gauge, WINDOW};
-use self::links::{Load, PeerLinks};
+use self::links::PeerLinks;
 use crate::allowance::Allowance;
+use crate::congestion::RETRANSMISSION;
 
-/// An outlier is this many times slower than its fastest peer.
+/// An outlier is this many times slower than some peer.
 const OUTLIER_RATIO: u32 = 4;
-/// A shorter delay of a disk is no fault.
+/// A shorter delay of a disk is no fault. That of a link or a timer is late from [`RETRANSMISSION`] on.
 const DISK_LATE: Duration = Duration::from_millis(100);
-/// The same for a message or a timer. Flow control queues less, and a TCP retransmission takes longer.
-const RESPONSE_LATE: Duration = Duration::from_millis(180);
-/// A timer this late shows a shortage of CPU time.
-const TIMER_LATE: Duration = Duration::from_millis(40);
 /// A request and its response pass through the executors' queues about this often.
 const QUEUE_PASSES: u32 = 4;
+/// Timers this late explain late responses.
+const TIMER_LATE: Duration = Duration::from_millis(40);
+/// Timers this late extend the deadlines of any node. Below that, a busy host would only postpone failover.
+const TIMER_OVERDUE: Duration = Duration::from_millis(100);
 /// The limit of a stall if the peers' disks have had stalls too, but have none now.
 const COMMON_STALL: Duration = Duration::from_secs(3);
 /// The first hold-down time, and the longest.
@@ -48,63 +54,9 @@ const HOLD_DOWN_MAX: Duration = Duration::from_secs(640);
 const BUSY_FOR: Duration = Duration::from_secs(4);
 /// The driver calls more often than this, unless the process is paused.
 const GAP_MAX: Duration = Duration::from_millis(500);
-/// A payload write counts as one operation for each of these.
-const OPERATION_BYTES: usize = 4 << 20;
-/// A checkpoint counts as this many operations.
-const CHECKPOINT_OPERATIONS: u32 = 8;
-
-/// The kinds of disk operations. They may use different disks and threads, so one must not hide the stall of another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskWork {
-    /// A write and sync of the log.
-    Log,
-    /// A write and sync of so many bytes of payloads.
-    Payloads(usize),
-    /// A checkpoint.
-    Checkpoint,
-    /// A read of file data.
-    Read,
-    /// Reads of the database.
-    Lookup,
-}
-
-impl DiskWork {
-    const KINDS: usize = 5;
-
-    /// Its queue, and the number of operations that it counts as.
-    fn queue_and_weight(self) -> (usize, u32) {
-        match self {
-            Self::Log => (0, 1),
-            Self::Payloads(bytes) => {
-                let operations = u32::try_from(bytes / OPERATION_BYTES).unwrap_or(u32::MAX);
-                (1, operations.max(1))
-            }
-            Self::Checkpoint => (2, CHECKPOINT_OPERATIONS),
-            Self::Read => (3, 1),
-            Self::Lookup => (4, 1),
-        }
-    }
-}
-
-/// The pending operations of one kind. Their delay is the time between completions, which does not grow with the load.
-#[derive(Clone, Copy, Debug, Default)]
-struct Queue {
-    pending: u32,
-    progress: Instant,
-    weight: u32,
-}
-
-impl Queue {
-    fn wait(&self, now: Instant) -> Duration {
-        match self.pending {
-            0 => Duration::ZERO,
-            _ => now.since(self.progress) / self.weight,
-        }
-    }
-}
 
 /// A clock that omits the pauses of the process, so that they are not blamed on the disk or the network.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RunningClock {
     real: Instant,
     running: Instant,
@@ -119,26 +71,13 @@ impl RunningClock {
 }
 
 /// The failure detector of one node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Detector {
     clock: RunningClock,
-    queues: [Queue; DiskWork::KINDS],
-    disk: Gauge,
-    /// When the latest log write ended, and how long it took.
-    last_sync: (Instant, Duration),
-    /// How long the one before it took.
-    earlier_sync: Duration,
+    disks: Disks,
     timers: Gauge,
-    exact_timers: Gauge,
     links: PeerLinks,
     busy_until: Instant,
-    /// Until when its own bulk data may queue on its links.
-    loaded_until: Instant,
-    /// When [`Self::note_transfer`] was last called.
-    transfer_noted: Instant,
-    is_uplink_slow: bool,
-    /// The last such call that found its slow uplink mostly in use.
-    uplink_filled: Option<Instant>,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
     condition: Condition,
@@ -152,38 +91,16 @@ impl Detector {
     /// A healthy node without measurements.
     #[must_use]
     pub fn new(now: Instant) -> Self {
+        let (real, running) = (now, now);
         Self {
-            clock: RunningClock {
-                real: now,
-                running: now,
-            },
-            queues: Default::default(),
-            disk: Gauge::default(),
-            last_sync: (now, Duration::ZERO),
-            earlier_sync: Duration::ZERO,
-            timers: Gauge::default(),
-            exact_timers: Gauge::default(),
-            links: PeerLinks::default(),
-            busy_until: now,
-            loaded_until: now,
-            transfer_noted: now,
-            is_uplink_slow: false,
-            uplink_filled: None,
-            asked_until: now,
-            condition: Condition::default(),
-            hold_down: (now, Duration::ZERO),
-            response: Duration::ZERO,
+            clock: RunningClock { real, running },
+            ..Self::default()
         }
     }
 
     /// Records the start of a disk operation.
     pub fn begin(&mut self, now: Instant, work: DiskWork) {
-        let (now, (index, weight)) = (self.clock.at(now), work.queue_and_weight());
-        let queue = &mut self.queues[index];
-        if queue.pending == 0 {
-            (queue.progress, queue.weight) = (now, weight);
-        }
-        queue.pending += 1;
+        self.disks.begin(self.clock.at(now), work);
     }
 
     /// Records its end.
@@ -191,17 +108,9 @@ impl Detector {
     /// # Panics
     /// Without a matching [`Self::begin`].
     pub fn end(&mut self, now: Instant, work: DiskWork) {
-        let (now, queue) = (
-            self.clock.at(now),
-            &mut self.queues[work.queue_and_weight().0],
-        );
-        let took = queue.wait(now);
-        queue.pending = queue.pending.checked_sub(1).expect("it has begun");
-        queue.progress = now;
-        self.disk.record(now, took);
+        self.disks.end(self.clock.at(now), work);
         if work == DiskWork::Log {
-            (self.earlier_sync, self.last_sync) = (self.last_sync.1, (now, took));
-            self.busy_until = now + BUSY_FOR;
+            self.note_request(now);
         }
     }
 
@@ -210,71 +119,37 @@ impl Detector {
         self.busy_until = self.clock.at(now) + BUSY_FOR;
     }
 
-    /// Records the bulk bytes that it has moved since the last call, and its uplink in bytes per second, if that is known.
-    pub fn note_transfer(&mut self, now: Instant, bytes: u64, uplink: Option<u64>) {
-        let now = self.clock.at(now);
-        let span = now.since(core::mem::replace(&mut self.transfer_noted, now));
-        let slow_rate = uplink.filter(|rate| *rate < FAST_RATE);
-        if bytes > 0 || slow_rate.is_some() {
-            self.loaded_until = now + BUSY_FOR / 2;
-        }
-        // A queue keeps the link busy, and a wait for a retransmission leaves it idle. Losses also lower the measured rate.
-        let is_full = slow_rate.is_some_and(|rate| {
-            let capacity = u128::from(rate) * span.as_millis() / 1000;
-            u128::from(bytes) * 2 > capacity
-        });
-        self.is_uplink_slow = slow_rate.is_some();
-        self.uplink_filled = is_full.then_some(now).or(self.uplink_filled);
+    /// Records how late a timer has fired.
+    pub fn timer_fired(&mut self, now: Instant, lateness: Duration) {
+        self.timers.record(self.clock.at(now), lateness);
     }
 
     /// Records a wait for an acknowledgement that was as long as a retransmission. A probe sees only the rest of one.
     pub fn note_retransmission(&mut self, now: Instant, peer: NodeId, wait: Range<Instant>) {
         let (age, now) = (now.since(wait.start), self.clock.at(now));
-        // A slow uplink or a shortage of CPU time causes such waits too.
-        let is_explained = self.is_uplink_slow || self.timers.longest(now) >= TIMER_LATE;
-        if !is_explained {
-            let took = wait.end.since(wait.start);
-            self.links.note_retransmission(now - age, peer, took);
+        if self.timers.longest(now) < TIMER_LATE {
+            (self.links).record(now - age, peer, wait.end.since(wait.start));
         }
-    }
-
-    /// Records how late a short, exact timer has fired. The alignment of periodic ones can hide a CPU quota.
-    pub fn exact_timer_fired(&mut self, now: Instant, lateness: Duration) {
-        self.exact_timers.record(self.clock.at(now), lateness);
-    }
-
-    /// Records how late a periodic timer has fired.
-    pub fn timer_fired(&mut self, now: Instant, lateness: Duration) {
-        self.timers.record(self.clock.at(now), lateness);
-    }
-
-    /// The longest that any disk operation has been waiting for a completion.
-    fn disk_wait(&self, now: Instant) -> Duration {
-        let waits = self.queues.iter().map(|queue| queue.wait(now));
-        waits.max().unwrap_or_default()
     }
 
     /// Whether a disk has stopped completing work, whatever those of the peers do.
     pub fn is_disk_overdue(&mut self, now: Instant) -> bool {
-        let now = self.clock.at(now);
-        self.disk_wait(now) >= STALLED_DISK
+        self.disks.wait(self.clock.at(now)) >= STALLED_DISK
     }
 
     /// Whether its last two log writes took as long as a stall, whatever those of the peers do.
     pub fn are_syncs_overdue(&mut self, now: Instant) -> bool {
-        self.last_sync(now).min(self.earlier_sync) >= STALLED_DISK
+        let [last, earlier] = self.disks.syncs(self.clock.at(now));
+        last.min(earlier) >= STALLED_DISK
     }
 
     /// How long the latest log write took, if it was recent.
     pub fn last_sync(&mut self, now: Instant) -> Duration {
-        match self.clock.at(now).since(self.last_sync.0) < WINDOW {
-            true => self.last_sync.1,
-            false => Duration::ZERO,
-        }
+        self.disks.syncs(self.clock.at(now))[0]
     }
 
     fn is_busy(&self, now: Instant) -> bool {
-        now < self.busy_until || self.disk_wait(now) >= DISK_LATE
+        now < self.busy_until || self.disks.wait(now) >= DISK_LATE
     }
 
     /// Whether it needs to probe. An idle node sends nothing.
@@ -283,26 +158,18 @@ impl Detector {
         self.is_busy(now) || now < self.asked_until
     }
 
-    /// The peers to probe now, of the connected `peers` in their order of preference. Each needs a [`Self::probe_ended`].
-    pub fn begin_probes(&mut self, now: Instant, peers: &[NodeId]) -> Vec<NodeId> {
+    /// The peers to probe now. Each needs a [`Self::probe_ended`]. `peers` are the connected ones in their order of preference,
+    /// each with the time for which its link has moved no bulk data.
+    pub fn begin_probes(&mut self, now: Instant, peers: &[(NodeId, Duration)]) -> Vec<NodeId> {
         let now = self.clock.at(now);
         // A stall concerns every group, and each needs a voter that is known to be faster.
-        let needs_all = self.disk_wait(now) >= STALLED_DISK / 2;
+        let needs_all = self.disks.wait(now) >= STALLED_DISK / 2;
         self.links.begin_probes(now, peers, needs_all)
     }
 
-    /// Records the response to a probe, or its failure.
-    pub fn probe_ended(&mut self, now: Instant, peer: NodeId, report: Option<PeerReport>) {
-        let now = self.clock.at(now);
-        let is_full = self.uplink_filled == Some(self.transfer_noted);
-        let load = if is_full {
-            Load::Full
-        } else if now < self.loaded_until || report.is_some_and(|it| it.is_loaded) {
-            Load::Bulk
-        } else {
-            Load::Light
-        };
-        self.links.probe_ended(now, peer, report, load);
+    /// Records the response to a probe, or its failure. `peer` is as in [`Self::begin_probes`].
+    pub fn probe_ended(&mut self, now: Instant, peer: (NodeId, Duration), of: Option<PeerReport>) {
+        self.links.probe_ended(self.clock.at(now), peer, of);
     }
 
     /// Handles a peer's probe, and returns the response.
@@ -317,49 +184,46 @@ impl Detector {
 
     /// The figures for its peers.
     pub fn report(&mut self, now: Instant) -> PeerReport {
-        let (last_sync, now) = (self.last_sync(now), self.clock.at(now));
-        let timers = self.timers.longest(now);
-        let mut report = PeerReport {
-            fitness: self.condition.fitness,
-            disk_now: self.disk_wait(now).max(last_sync),
-            ..PeerReport::default()
-        };
-        report.disk = self.disk.longest(now).max(report.disk_now);
-        // A node that has just started takes any round trip for its distance, but must not seem faster than its peers.
-        let distance = self.links.shortest_round_trip(now) / (OUTLIER_RATIO - 1);
-        let executor = timers.max(self.exact_timers.longest(now));
-        report.response = self
-            .links
-            .longest_own_delay(now)
-            .max(executor)
-            .max(distance);
-        let has_queued = self.uplink_filled.is_some_and(|at| now.since(at) < WINDOW);
-        report.delays_links =
-            timers >= RESPONSE_LATE || self.links.are_mostly_late(now) || has_queued;
-        report.is_busy = self.is_busy(now);
-        report.is_loaded = now < self.loaded_until;
+        let now = self.clock.at(now);
+        let disk_now = self.disks.wait(now).max(self.disks.syncs(now)[0]);
+        let mut disk = self.disks.delays().longest(now).max(disk_now);
+        let mut response = self.longest_response(now);
         // Its delay may have ended only because its leaders have left. They would then go in a circle.
-        if self.condition.fitness != Fitness::Healthy {
-            let figure = match self.condition.resource == Resource::Disk {
-                true => &mut report.disk,
-                false => &mut report.response,
-            };
-            *figure = self.condition.delay.max(*figure);
+        match self.condition.resource {
+            Resource::Disk => disk = disk.max(self.condition.delay),
+            Resource::Network | Resource::Link(_) | Resource::Processor => {
+                response = response.max(self.condition.delay)
+            }
         }
-        report
+        PeerReport {
+            fitness: self.condition.fitness,
+            disk,
+            disk_now,
+            response,
+            is_busy: self.is_busy(now),
+            // Only release 0.4.0 reads these two. Without them it blames itself for a late link to this node.
+            delays_links: response * OUTLIER_RATIO >= RETRANSMISSION,
+            is_loaded: self.is_busy(now),
+        }
+    }
+
+    fn longest_response(&self, now: Instant) -> Duration {
+        // A distant or queueing node delays its peers by up to a round trip, and must not make them outliers for that.
+        let distance = self.links.round_trip(now) / (OUTLIER_RATIO - 1);
+        let delay = self.links.quorum_delay(now).max(self.timers.longest(now));
+        delay.max(distance)
     }
 
     /// Updates the verdict. `is_crowded` is set if so many replicas are awake that late responses may be of its own making.
     pub fn judge(&mut self, now: Instant, is_crowded: bool) -> Condition {
         let now = self.clock.at(now);
-        let timers = Some(self.timers.repeated(now)).filter(|it| *it >= TIMER_LATE);
-        self.response =
-            (timers.unwrap_or_default() * QUEUE_PASSES).max(self.links.least_delay(now));
+        let timers = self.timers.repeated(now);
+        let is_overdue = timers >= TIMER_OVERDUE || is_crowded && timers >= TIMER_LATE;
+        let queueing = timers * QUEUE_PASSES * u32::from(is_overdue);
+        self.response = queueing.max(self.links.least_delay(now));
 
-        let outlier = self.stall(now).or_else(|| self.slow_disk(now));
-        let outlier = outlier.or_else(|| self.slow_responses(now).filter(|_| !is_crowded));
         let (last, hold_down) = self.hold_down;
-        if let Some(condition) = outlier {
+        if let Some(condition) = self.outlier(now, is_crowded) {
             // A fault that comes and goes within the window is one episode.
             let hold_down = match now.since(last) {
                 quiet if quiet < WINDOW => hold_down,
@@ -376,38 +240,63 @@ impl Detector {
         self.condition
     }
 
-    fn stall(&self, now: Instant) -> Option<Condition> {
-        let wait = self.disk_wait(now);
-        let mut reports = self.links.reports(now);
-        reports
-            .any(|report| outruns_stall(report, wait))
-            .then_some(Condition::new(Fitness::Stalled, Resource::Disk, wait))
+    fn outlier(&self, now: Instant, is_crowded: bool) -> Option<Condition> {
+        // Every completion passes through the executor, so a starved one shows in all meters. Timers may be a sample behind.
+        let [longest, timers, _] = self.timers.ranked(now);
+        let condition = |fitness, resource, delay| {
+            let is_starved = timers >= TIMER_LATE && timers * QUEUE_PASSES >= delay;
+            match is_starved {
+                true => Condition::new(fitness, Resource::Processor, longest),
+                false => Condition::new(fitness, resource, delay),
+            }
+        };
+        let (peers, wait) = (|| self.links.reports(now), self.disks.wait(now));
+        if peers().any(|peer| outruns_stall(peer, wait)) {
+            return Some(condition(Fitness::Stalled, Resource::Disk, wait));
+        }
+        let meters = [
+            (Resource::Disk, self.disks.delays().ongoing(now, DISK_LATE)),
+            (Resource::Network, self.links.ongoing(now)),
+            (
+                Resource::Processor,
+                self.timers.ongoing(now, RETRANSMISSION),
+            ),
+        ];
+        meters.into_iter().find_map(|(resource, delay)| {
+            let (slow, limit) = (
+                condition(Fitness::Slow, resource, delay?),
+                delay? / OUTLIER_RATIO,
+            );
+            let is_faster = |peer: &PeerReport| match slow.resource {
+                Resource::Disk => peer.disk <= limit,
+                Resource::Network | Resource::Link(_) | Resource::Processor => {
+                    peer.response <= limit && !is_crowded
+                }
+            };
+            peers().any(is_faster).then_some(slow)
+        })
     }
 
-    fn slow_disk(&self, now: Instant) -> Option<Condition> {
-        let delay = self.disk.ongoing(now, DISK_LATE)?;
-        self.is_outlier(now, delay, |report| report.disk)
-            .then_some(Condition::new(Fitness::Slow, Resource::Disk, delay))
-    }
-
-    fn slow_responses(&self, now: Instant) -> Option<Condition> {
-        let timers = self.timers.ongoing(now, RESPONSE_LATE);
-        let (resource, delay) = timers
-            .map(|delay| (Resource::Processor, delay))
-            .or_else(|| self.links.own_fault(now))?;
-        self.is_outlier(now, delay, |report| report.response)
-            .then_some(Condition::new(Fitness::Slow, resource, delay))
-    }
-
-    fn is_outlier(&self, now: Instant, own: Duration, figure: fn(&PeerReport) -> Duration) -> bool {
-        let mut measured = self.links.reports(now);
-        measured.any(|report| own / OUTLIER_RATIO >= figure(report))
+    /// The peers whose link is repeatedly late although neither end is. A relay can replace it.
+    pub fn bad_links(&mut self, now: Instant) -> Vec<NodeId> {
+        let now = self.clock.at(now);
+        let own = self.longest_response(now);
+        let late = self.links.late(now);
+        let bad = late.filter(|(_, delay, peer)| own.max(peer.response) <= *delay / OUTLIER_RATIO);
+        bad.map(|(node, ..)| node).collect()
     }
 
     /// The latest verdict.
     #[must_use]
     pub const fn condition(&self) -> Condition {
         self.condition
+    }
+
+    /// Whether it is an outlier whose messages are late, so that it can wait neither for the master nor for a follower.
+    #[must_use]
+    pub fn responds_late(&self) -> bool {
+        let is_starved = self.condition.resource == Resource::Processor;
+        self.condition.has_lossy_links() || is_starved && self.condition.fitness >= Fitness::Slow
     }
 
     /// A peer's recent report.
@@ -418,14 +307,14 @@ impl Detector {
     /// Whether this node's disk is stalled, and `peer` would be a better leader.
     pub fn yields_to(&mut self, now: Instant, peer: NodeId) -> bool {
         let (report, now) = (self.peer(now, peer), self.clock.at(now));
-        report.is_some_and(|report| outruns_stall(&report, self.disk_wait(now)))
+        report.is_some_and(|report| outruns_stall(&report, self.disks.wait(now)))
     }
 
     /// The delays that its deadlines must allow for.
     pub fn allowance(&mut self, now: Instant) -> Allowance {
-        let (last_sync, now) = (self.last_sync(now), self.clock.at(now));
-        let log_wait = self.queues[DiskWork::Log.queue_and_weight().0].wait(now);
-        Allowance::new(last_sync.max(log_wait), self.response)
+        let now = self.clock.at(now);
+        let sync = self.disks.syncs(now)[0].max(self.disks.log_wait(now));
+        Allowance::new(sync, self.response)
     }
 }
 

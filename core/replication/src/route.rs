@@ -85,6 +85,8 @@ pub struct Paths {
     pub is_stalled: bool,
     /// The direct connection is in use, and waits for one of a series of retransmissions.
     pub is_losing_packets: bool,
+    /// How long an acknowledgement takes on the connection in use. A relayed one meets the queues of both ends.
+    pub latency: Duration,
 }
 
 impl Paths {
@@ -106,6 +108,8 @@ pub enum Input {
     Wanted,
     /// Another process needs a direct connection from here. This starts no search, so searches cannot spread.
     WantedDirect,
+    /// The node's failure detector finds this link repeatedly late, and neither of its ends.
+    Late,
     /// The peer has a new address.
     Moved,
     /// [`Action::Dial`] has succeeded.
@@ -195,6 +199,8 @@ pub struct Route {
     now: Instant,
     paths: Paths,
     wanted_until: Instant,
+    /// Until when [`Input::Late`] applies.
+    late_until: Instant,
     dialling_since: Option<Instant>,
     dials: Retry,
     is_denied: bool,
@@ -259,8 +265,14 @@ impl Route {
     /// Decides the next actions.
     pub fn handle_input(&mut self, now: Instant, mut paths: Paths, input: Input) -> Vec<Action> {
         self.now = now;
-        // A node's failure detector moves its leaders away from such a link. A mount has only the relay.
-        paths.is_stalled |= paths.is_losing_packets && !self.is_node;
+        if input == Input::Late {
+            self.late_until = now + WANTED_FOR;
+        }
+        // A relay helps only if neither end is at fault. A node can tell, and a mount must try.
+        paths.is_stalled |= match self.is_node {
+            true => now < self.late_until && paths.relay.is_none(),
+            false => paths.is_losing_packets,
+        };
         self.observe(paths);
         let mut actions = Vec::new();
         self.record(input, &mut actions);
@@ -304,7 +316,7 @@ impl Route {
         if paths.relay.is_some() && self.relay.is_none() {
             let is_flap = self.returned.is_some_and(|at| now.since(at) < FLAP_WITHIN);
             self.flaps = if is_flap { self.flaps + 1 } else { 0 };
-            (self.trials, self.is_lossy) = (Retry::default(), false);
+            (self.trials, self.is_lossy) = (Retry::default(), now < self.late_until);
         }
         if paths.is_connected() {
             if paths.relay.is_none() && self.relay.is_some() {
@@ -327,7 +339,7 @@ impl Route {
     fn record(&mut self, input: Input, actions: &mut Vec<Action>) {
         let (now, paths) = (self.now, self.paths);
         match input {
-            Input::Changed => {}
+            Input::Changed | Input::Late => {}
             Input::Wanted | Input::WantedDirect => {
                 if input == Input::Wanted {
                     self.wanted_until = now + WANTED_FOR;
@@ -385,10 +397,12 @@ impl Route {
         let probation = self.probation.get_or_insert(Probation {
             since: self.now,
             fastest: took,
-            slowest: took,
+            slowest: Duration::ZERO,
         });
         probation.fastest = probation.fastest.min(took);
-        probation.slowest = probation.slowest.max(took);
+        // A queue at either end delays the relayed connection too.
+        let unexplained = took.saturating_sub(self.paths.latency * 2);
+        probation.slowest = probation.slowest.max(unexplained);
         let is_even = probation.slowest <= probation.fastest * 2 + ECHO_SPREAD_MAX;
         self.is_lossy |= !is_even;
         is_even || self.paths.is_stalled

@@ -19,6 +19,8 @@ const GAP_MAX: Duration = Duration::from_millis(100);
 const LIFETIME: Duration = Duration::from_secs(3600);
 /// The link is busy for this long after a sample has confirmed the estimate.
 const BUSY_FOR: Duration = Duration::from_secs(10);
+/// A slow link is full if it has run at over half its rate for about this long. It is not after as long a pause.
+const FULL_AFTER: Duration = Duration::from_millis(200);
 /// So many consecutive samples far below the estimate discard it: a slow receiver has become the limit.
 const LOW_SAMPLES_MAX: u32 = 5;
 
@@ -38,6 +40,7 @@ pub struct UplinkMeter {
     estimate: Option<u64>,
     confirmed: Instant,
     low_samples: u32,
+    full_until: Instant,
 }
 
 impl UplinkMeter {
@@ -50,6 +53,11 @@ impl UplinkMeter {
         bytes: u64,
         is_congested: bool,
     ) {
+        if let Some(rate) = self.rate(now).filter(|rate| *rate < FAST_RATE) {
+            let sending = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+            let until = self.full_until.max(now - FULL_AFTER) + sending * 2;
+            self.full_until = until.min(now + FULL_AFTER);
+        }
         let gap = now.since(self.last_ack);
         self.last_ack = now;
         if gap >= SAMPLE {
@@ -95,6 +103,12 @@ impl UplinkMeter {
             .filter(|_| now.since(self.confirmed) < LIFETIME)
     }
 
+    /// Whether the link is slow, and mostly in use. A queue keeps it so, and a wait for a retransmission leaves it idle.
+    #[must_use]
+    pub fn is_slow_and_full(&self, now: Instant) -> bool {
+        now < self.full_until
+    }
+
     /// Whether the link ran at its rate in the last few seconds.
     #[must_use]
     pub fn is_busy(&self, now: Instant) -> bool {
@@ -121,6 +135,19 @@ mod tests {
         let mut meter = UplinkMeter::default();
         assert_eq!(send(&mut meter, 2, &[(500_000, true); 2]), Some(1_000_000));
         meter
+    }
+
+    #[test]
+    fn a_slow_link_is_full_only_while_most_of_it_is_in_use() {
+        for (rate, is_full) in [(900_000, true), (200_000, false)] {
+            let mut meter = slow();
+            send(&mut meter, 1, &[(rate, false)]);
+            assert_eq!(meter.is_slow_and_full(meter.last_ack), is_full);
+            assert!(!meter.is_slow_and_full(meter.last_ack + FULL_AFTER));
+        }
+        let mut fast = UplinkMeter::default();
+        send(&mut fast, 3, &[(FAST_RATE, true); 2]);
+        assert!(!fast.is_slow_and_full(fast.last_ack));
     }
 
     #[test]

@@ -259,10 +259,10 @@ impl Conn {
         }
     }
 
-    /// The bulk bytes received so far.
+    /// The bulk bytes of responses received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
-        self.bulk_bytes.received()
+        self.bulk_bytes.responses()
     }
 
     /// The bytes that a new frame of this channel would wait for.
@@ -558,7 +558,8 @@ impl Conn {
             (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
             (Message::Ping, _) => None,
             (Message::Fragment(fragment), bytes) => {
-                self.bulk_bytes.add_received(bytes.len());
+                let is_response = fragments.is_response(&fragment, &bytes);
+                (self.bulk_bytes).add_received((self.clock)(), bytes.len(), is_response);
                 fragments.push(fragment, bytes)?
             }
             other => return Ok(Some(other)),
@@ -581,7 +582,7 @@ impl Conn {
             let now = (self.clock)();
             let bytes = out.outbox.acknowledged(now, Instant(arrived));
             let bytes = bytes.ok_or(DecodeError::Invalid("acknowledgement"))?;
-            self.bulk_bytes.add_sent(bytes);
+            self.bulk_bytes.add_sent(now, bytes);
             out.unanswered_since = now;
             // The connection that carries a tunnel measures its bytes.
             if bytes > 0

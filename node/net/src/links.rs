@@ -253,6 +253,11 @@ impl<R: Runtime> Links<R> {
             .compact_collect()
     }
 
+    /// Looks for a relay around a link that is repeatedly late.
+    pub fn report_late(&self, node: NodeId) {
+        self.drive(node, Input::Late);
+    }
+
     /// Whether a node is connected.
     #[must_use]
     pub fn reaches(&self, node: NodeId) -> bool {
@@ -298,7 +303,7 @@ impl<R: Runtime> Links<R> {
         self.all_stats().iter().map(|link| link.transferred).sum()
     }
 
-    /// Bulk bytes received over the current connections to `node`, or else to all nodes.
+    /// Bulk bytes of responses received over the current connections to `node`, or else to all nodes.
     #[must_use]
     pub fn received(&self, node: Option<NodeId>) -> u64 {
         let peers = self.inner.peers.lock();

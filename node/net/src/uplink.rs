@@ -92,6 +92,11 @@ impl Uplink {
         self.meter.lock().rate(now)
     }
 
+    /// See [`UplinkMeter::is_slow_and_full`].
+    pub fn is_slow_and_full(&self, now: Instant) -> bool {
+        self.meter.lock().is_slow_and_full(now)
+    }
+
     /// See [`UplinkMeter::is_busy`].
     pub fn is_busy(&self, now: Instant) -> bool {
         self.meter.lock().is_busy(now)

@@ -37,6 +37,7 @@ use polyfs_net::wire::{
 };
 use polyfs_replication::allowance::Allowance;
 use polyfs_replication::ballot::{Grant, Round};
+use polyfs_replication::route::STALL;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
@@ -300,9 +301,14 @@ impl<R: Runtime> Network<R> {
     /// heartbeats would then keep them from electing a leader that hears them.
     fn is_deaf(&self) -> bool {
         let Ends { group, from, to } = self.ends;
+        // Each further heartbeat postpones the election, so one that has timed out is the last.
+        let limit = match self.allowance().pipelines_heartbeats(self.round_trip()) {
+            true => STALL,
+            false => RAFT_HEARTBEAT * 7 / 4 + self.allowance().request(),
+        };
         let is_heard = |voter: &ReplicaId| {
             let conn = || self.links.to(self.links.node_of(group, *voter)?);
-            *voter == from || conn().is_some_and(|it| !it.is_stalled())
+            *voter == from || conn().is_some_and(|it| !it.is_unanswered_for(limit.min(STALL)))
         };
         !is_heard(&to) && {
             let voters = self.state.voters();
@@ -711,10 +717,13 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         self.leader_contact
             .transfers(request.from_leader().leader_id.term);
         self.followers.lock().transferred = Some(*request.from_leader());
+        // The log's end may need a second to cross lossy links, and the group serves nothing meanwhile. A target that lacks
+        // only uncommitted entries wins without it, and any other loses its election.
+        let is_lossy = (self.log.detector()).with(|it, _| it.condition().has_lossy_links());
         let body = RaftCall::Transfer {
             from: *request.from_leader(),
             to: *request.to_node_id(),
-            last: request.last_log_id().copied(),
+            last: request.last_log_id().copied().filter(|_| !is_lossy),
         };
         match self.ask(body, vec![], option.hard_ttl()).await {
             Ok(RaftReply::Transfer(Ok(()))) => Ok(Ok(())),

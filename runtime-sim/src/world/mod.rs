@@ -175,6 +175,11 @@ impl World {
         crate::executor::cpu::set_poll_nanos(micros * 1000);
     }
 
+    /// Lengthens or shortens the periodic timers of all machines, among them those of probes. Production aligns them to a grid.
+    pub fn stretch_periodic_timers(&self, percent: i32) {
+        context::set_rest_error(percent);
+    }
+
     /// 64 random bits of the seed, for what a test itself draws.
     #[must_use]
     pub fn random(&self) -> u64 {

@@ -6,7 +6,7 @@
 //! | all hosts are slow | calls are slow, but none fails |
 //! | always | status is not `ok` once a call has been stuck for 10 s, and is `unavailable` once no mount has read for 10 s |
 //!
-//! The seed selects the victim's [`Role`], in turn.
+//! The seed selects the victim's [`Role`], and whether probes and other periodic timers are exact, 10% short or 10% long.
 
 mod load;
 mod scenario;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use polyfs_model::availability::{Kind, LeaderChanges};
 use polyfs_runtime_sim::true_time;
+use polyfs_schema::condition::{Fitness, Resource};
 use polyfs_schema::status::Verdict;
 use polyfs_sim_tests::cluster::gray::{Direction, GrayFault, HANGS};
 
@@ -23,8 +24,7 @@ use crate::support;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HALF_SECOND: Duration = Duration::from_millis(500);
-/// The target is 3 s. This stays below the 6 s after which TCP gives up by itself.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The rate is measured from this long after the fault began.
 const ADAPTATION: Duration = Duration::from_secs(15);
 const MEASUREMENT: Duration = Duration::from_secs(6);
@@ -38,6 +38,8 @@ const TERMS_MAX: u64 = 5;
 const RELAPSES: usize = 4;
 /// Longer than a call's timeout.
 const OUTLASTS_TIMEOUT: Duration = Duration::from_secs(40);
+/// In bytes per second: less than the load needs.
+const SLOW_UPLINK: u64 = 1_250_000;
 /// Dozens of syncs of 5 s.
 const SLOW_PROGRESS_MAX: Duration = Duration::from_secs(180);
 
@@ -53,7 +55,7 @@ fn each_from<F>(first: u64, target: Target, script: F)
 where
     F: AsyncFnOnce(&Scenario) + Copy + Send + 'static,
 {
-    support::sweep(first..first + 6, 1).run(|seed| {
+    support::sweep(first..first + 9, 1).run(|seed| {
         let roles = [Role::Master, Role::RegionLeader, Role::Follower];
         scenario::run(seed, roles[(seed % 3) as usize], target, script);
     });
@@ -75,12 +77,35 @@ fn expect_steady_leaders(scenario: &Scenario) {
     }
 }
 
+/// No node but the victim of a host's fault is an outlier, and that names the resource which has failed.
+fn expect_right_blame(scenario: &Scenario, target: Target, fault: GrayFault) {
+    let cause = match fault {
+        GrayFault::SlowSyncs(_) | GrayFault::SlowDataDisk(_) | GrayFault::SlowReads(_) => {
+            Resource::Disk
+        }
+        GrayFault::Starved => Resource::Processor,
+        GrayFault::Lossy(_) | GrayFault::DropsLargeFrames(_) | GrayFault::Cut(_) => {
+            Resource::Network
+        }
+    };
+    for (number, node) in scenario.bed.nodes() {
+        let (condition, is_victim) = (
+            node.condition(),
+            target == Target::Host && number == scenario.victim,
+        );
+        if condition.fitness != Fitness::Healthy && !(is_victim && condition.resource == cause) {
+            scenario.violation(format!("node {number} is blamed: {condition:?}"));
+        }
+    }
+}
+
 /// One host or link half fails, and the mounts hardly notice.
 fn is_masked(target: Target, fault: GrayFault) {
     each(target, async move |scenario: &Scenario| {
         scenario.begin(fault);
         scenario.wait(ADAPTATION).await;
         let adapted = true_time();
+        expect_right_blame(scenario, target, fault);
         scenario.wait(MEASUREMENT).await;
         let (percent, worker) =
             (scenario.record).lowest_rate_percent(&scenario.baseline, &(adapted..true_time()));
@@ -199,6 +224,28 @@ fn one_host_loses_outgoing_packets() {
 #[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_host_loses_incoming_packets() {
     is_masked(Target::Host, GrayFault::Lossy(Direction::In));
+}
+
+/// The load keeps the uplinks busy, and their queues make no outlier. Calls are slow anyway, so pauses are not judged.
+#[test]
+fn one_host_loses_packets_among_slow_uplinks() {
+    each(Target::Host, async |scenario: &Scenario| {
+        let fault = GrayFault::Lossy(Direction::Both);
+        for machine in scenario.bed.machines() {
+            (scenario.bed.world().network()).set_uplink(machine, Some(SLOW_UPLINK));
+        }
+        scenario.wait(10 * SECOND).await;
+        expect_right_blame(scenario, Target::Everywhere, fault);
+        scenario.begin(fault);
+        scenario.wait(10 * SECOND).await;
+        expect_right_blame(scenario, Target::Host, fault);
+        let leaders = scenario.record.leaders();
+        if leaders.values().any(|it| *it == scenario.victim) {
+            scenario.violation(format!("the lossy host still leads: {leaders:?}"));
+        }
+        scenario.recover().await;
+        scenario.expect_no_failures(&Kind::ALL);
+    });
 }
 
 /// Once its connections are blocked, its heartbeats still arrive.

@@ -74,9 +74,13 @@ where
     F: AsyncFnOnce(&Scenario) + Send + 'static,
 {
     let violations = World::run(seed, async move |world| {
+        let stretch = [0, -10, 10][(seed / 3 % 3) as usize];
+        world.stretch_periodic_timers(stretch);
         let scenario = Scenario::start(world, role, target).await;
         let (victim, peer, began) = (scenario.victim, scenario.peer, scenario.began);
-        println!("seed {seed}: {role:?} on node {victim}, peer {peer}, {target:?}, at {began:.1?}");
+        println!(
+            "seed {seed}: {role:?} on node {victim}, peer {peer}, {target:?}, timers {stretch:+}%, at {began:.1?}"
+        );
         script(&scenario).await;
         scenario.finish().await
     });

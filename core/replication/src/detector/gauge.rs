@@ -46,13 +46,18 @@ impl Gauge {
 
     /// The longest delay that was reached repeatedly.
     pub(super) fn repeated(&self, now: Instant) -> Duration {
+        self.ranked(now)[REPEATS - 1]
+    }
+
+    /// The longest delays of different slots, in descending order.
+    pub(super) fn ranked(&self, now: Instant) -> [Duration; REPEATS] {
         let mut longest = [Duration::ZERO; REPEATS];
         for mut delay in self.within(now, SLOTS) {
             for kept in &mut longest {
                 (*kept, delay) = (delay.max(*kept), delay.min(*kept));
             }
         }
-        longest[REPEATS - 1]
+        longest
     }
 
     /// The repeated delay, if it is at least `late`, and the last half of the window was late too.

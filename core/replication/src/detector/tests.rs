@@ -23,6 +23,8 @@ struct World {
     timer_lateness: [Duration; 3],
     /// The percentage of probes that wait for a retransmission, and the usual round trip, for each pair.
     links: [[(u64, Duration); 3]; 3],
+    /// For how long each node's links have moved no bulk data.
+    idle: [Duration; 3],
     probes: Vec<(Instant, usize, usize)>,
     /// The worst verdict of each node so far.
     worst: [Fitness; 3],
@@ -40,6 +42,7 @@ impl World {
             began: [None; 3],
             timer_lateness: [Duration::ZERO; 3],
             links: Default::default(),
+            idle: [Duration::MAX; 3],
             probes: Vec::new(),
             worst: Default::default(),
         }
@@ -69,7 +72,11 @@ impl World {
             for (_, from, to) in self.probes.extract_if(.., |it| it.0 <= now) {
                 let report = self.nodes[from].report(now);
                 let response = self.nodes[to].respond(now, NodeId(from as u64), report);
-                self.nodes[from].probe_ended(now, NodeId(to as u64), Some(response));
+                self.nodes[from].probe_ended(
+                    now,
+                    (NodeId(to as u64), self.idle[from]),
+                    Some(response),
+                );
             }
         }
         NODES.map(|node| self.nodes[node].condition().fitness)
@@ -91,7 +98,7 @@ impl World {
     fn tick(&mut self, node: usize) {
         let (now, detector) = (self.now, &mut self.nodes[node]);
         detector.timer_fired(now, self.timer_lateness[node]);
-        let others = [1, 2].map(|offset| NodeId((node as u64 + offset) % 3));
+        let others = [1, 2].map(|offset| (NodeId((node as u64 + offset) % 3), self.idle[node]));
         for peer in detector.begin_probes(now, &others) {
             let peer = usize::try_from(peer.0).unwrap();
             let (percent, mut delay) = self.links[node][peer];
@@ -176,21 +183,27 @@ fn a_lossy_node_takes_the_blame_for_its_links() {
         assert_eq!(verdicts[0], Slow, "seed {seed}");
         assert_eq!(world.resource(0), Resource::Network, "seed {seed}");
         world.run(millis(60_000));
+        assert_eq!(world.worst, [Slow, Healthy, Healthy], "seed {seed}");
+        let now = world.now;
+        assert_eq!(world.nodes[0].bad_links(now), [], "no relay can help");
+        assert_eq!(world.nodes[1].bad_links(now), [], "no relay can help");
         assert!(
-            world.worst.contains(&Healthy),
-            "seed {seed}: no target is left"
+            world.nodes[0].report(now).delays_links,
+            "0.4.0 blames itself"
         );
+        assert!(!world.nodes[1].report(now).delays_links);
     }
 }
 
 #[test]
-fn both_ends_of_one_lossy_link_name_it() {
+fn both_ends_of_one_lossy_link_look_for_a_relay_and_stay_healthy() {
     for seed in polyfs_seeds::wanted(0..20) {
         let mut world = World::warm(seed, DiskWork::Log);
         world.set_link((0, 1), 40, Duration::ZERO);
         world.run(millis(12_000));
-        assert_eq!(world.worst, [Slow, Slow, Healthy], "seed {seed}");
-        assert_eq!(world.resource(0), Resource::Link(NodeId(1)));
+        assert_eq!(world.worst, [Healthy; 3], "seed {seed}");
+        let bad = NODES.map(|node| world.nodes[node].bad_links(world.now));
+        assert_eq!(bad, [&[NodeId(1)][..], &[NodeId(0)], &[]], "seed {seed}");
     }
 }
 
@@ -250,35 +263,46 @@ fn a_starved_node_is_an_outlier_beside_a_sole_peer() {
 }
 
 #[test]
-fn bulk_data_excuses_a_queue_but_no_loss() {
-    for (percent, queue, verdict) in [(0, millis(400), Healthy), (40, Duration::ZERO, Slow)] {
+fn bulk_data_excuses_a_queue_while_it_moves() {
+    for (idle, verdict) in [(millis(50), Healthy), (Duration::MAX, Slow)] {
         let mut world = World::warm(0, DiskWork::Log);
-        for step in 0..40 {
-            for peer in [1, 2] {
-                world.set_link((0, peer), percent, queue * step.min(8) / 8);
-            }
-            world.nodes[0].note_transfer(world.now, 1 << 20, None);
-            world.run(millis(250));
+        world.idle[0] = idle;
+        for peer in [1, 2] {
+            world.set_link((0, peer), 0, millis(400));
         }
-        assert_eq!(world.worst[0], verdict);
+        world.run(millis(10_000));
+        assert_eq!(world.worst, [verdict, Healthy, Healthy]);
+    }
+}
+
+/// The peers fill their uplinks, and the node itself is idle.
+#[test]
+fn the_queues_of_its_peers_make_no_outlier_and_hide_no_loss() {
+    for (percent, queue, verdict) in [(0, 300, Healthy), (28, 80, Slow)] {
+        let mut world = World::warm(0, DiskWork::Log);
+        world.idle = [Duration::MAX, Duration::ZERO, Duration::ZERO];
+        for (link, percent) in [((0, 1), percent), ((0, 2), percent), ((1, 2), 0)] {
+            world.set_link(link, percent, millis(queue));
+        }
+        world.run(millis(10_000));
+        world.links = Default::default();
+        world.run(WINDOW);
+        assert_eq!(world.worst, [verdict, Healthy, Healthy]);
     }
 }
 
 #[test]
-fn a_slow_uplink_excuses_delays_only_while_it_is_full() {
-    let (slow, fast) = (1_250_000, 125_000_000);
-    for (rate, percent, verdict) in [(slow, 90, Healthy), (slow, 20, Slow), (fast, 90, Slow)] {
-        let mut world = World::warm(0, DiskWork::Log);
-        for step in 0..40 {
-            for peer in [1, 2] {
-                world.set_link((0, peer), 0, millis(250 * (step % 2)));
-            }
-            let bytes = rate * percent / 100 * 2 / 5;
-            world.nodes[0].note_transfer(world.now, bytes, Some(rate));
-            world.run(millis(400));
-        }
-        assert_eq!(world.worst[0], verdict, "{percent}% of {rate} B/s in use");
-    }
+fn a_starved_node_is_not_blamed_on_its_disk() {
+    let mut world = World::warm(0, DiskWork::Log);
+    (world.timer_lateness[0], world.disk_times[0]) = (millis(90), millis(100));
+    assert_eq!(world.run(millis(3000)), [Slow, Healthy, Healthy]);
+    assert_eq!(world.resource(0), Resource::Processor);
+    assert!(world.nodes[0].responds_late());
+    // Under equal quotas, only the leader has work for its disk.
+    let mut world = World::warm(0, DiskWork::Log);
+    (world.timer_lateness, world.disk_times[0]) = ([millis(90); 3], millis(100));
+    world.run(millis(10_000));
+    assert_eq!(world.worst, [Healthy; 3]);
 }
 
 #[test]
@@ -316,19 +340,9 @@ fn retransmissions_on_most_links_make_a_node_slow_unless_something_explains_them
     let is_short_of_cpu = |world: &mut World| world.timer_lateness[0] = TIMER_LATE;
     assert_eq!(verdict(&[1, 2], is_short_of_cpu), Healthy);
     let all_are_throttled = |world: &mut World| {
-        for node in &mut world.nodes {
-            node.exact_timer_fired(world.now, millis(90));
-        }
+        world.timer_lateness = [millis(90); 3];
     };
     assert_eq!(verdict(&[1, 2], all_are_throttled), Healthy);
-    let is_distant = |world: &mut World| world.nodes[0].note_transfer(world.now, 0, Some(1 << 20));
-    assert_eq!(verdict(&[1, 2], is_distant), Healthy);
-    let peers_queue = |world: &mut World| {
-        for peer in &mut world.nodes[1..] {
-            peer.note_transfer(world.now, 1 << 21, Some(1 << 20));
-        }
-    };
-    assert_eq!(verdict(&[1, 2], peers_queue), Healthy, "its peers queue");
 }
 
 #[test]

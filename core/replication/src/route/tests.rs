@@ -179,7 +179,34 @@ fn a_lossy_link_stays_relayed_but_a_distant_one_does_not() {
 }
 
 #[test]
-fn a_mount_leaves_a_lossy_link_but_a_node_does_not() {
+fn a_pair_returns_although_a_queue_makes_its_echoes_uneven() {
+    let mut model = Model::new(Link::Drops);
+    model.run(400);
+    assert_eq!(model.paths.relay, Some(RELAY));
+    model.link = Link::DelaysEchoes(4);
+    model.paths.latency = Duration::from_millis(150);
+    for _ in 0..100 {
+        model.run(100);
+        if model.paths.relay.is_none() {
+            return;
+        }
+    }
+    panic!("it stays relayed");
+}
+
+#[test]
+fn a_node_leaves_a_link_that_its_detector_finds_late() {
+    let mut model = Model::new(Link::Works);
+    model.run(100);
+    model.feed(Input::Late);
+    model.run(5_000);
+    assert_eq!(model.paths.relay, Some(RELAY));
+    model.run(10_000);
+    assert_eq!(model.paths.relay, None);
+}
+
+#[test]
+fn a_mount_leaves_a_lossy_link_but_a_node_waits_for_its_detector() {
     for (is_node, relay) in [(false, Some(RELAY)), (true, None)] {
         let mut model = Model::new(Link::Works);
         model.route = Route::new(is_node);

@@ -15,6 +15,9 @@ use crate::wire::{Fragment, Message};
 /// Incomplete frames per connection; a sender has at most one for each channel.
 const PARTIAL_FRAMES_MAX: usize = 1 << 14;
 
+/// The first byte of a [`Message::Reply`].
+const REPLY_TAG: u8 = 3;
+
 pub(super) fn frame_bytes(frame: &Frame) -> usize {
     frame.header.len() + frame.payload.iter().map(Bytes::len).sum::<usize>()
 }
@@ -72,6 +75,12 @@ pub struct Reassembler {
 }
 
 impl Reassembler {
+    /// Whether a fragment that is about to be added belongs to a response.
+    pub(super) fn is_response(&self, head: &Fragment, bytes: &[u8]) -> bool {
+        let earlier = self.partial.get(&head.frame);
+        earlier.map_or(bytes, |(_, buffer)| buffer).first() == Some(&REPLY_TAG)
+    }
+
     /// Adds a fragment; returns the frame that it completes.
     ///
     /// # Errors
@@ -130,6 +139,21 @@ mod tests {
                 whole = peer.push(rest.head, bytes.into()).unwrap();
             }
             assert_eq!((whole, peer.reserved), (Some(frame(&["payload"])), 0));
+        }
+    }
+
+    #[test]
+    fn only_the_fragments_of_a_response_count_as_such() {
+        let (id, body) = (1, crate::wire::Reply::Directed);
+        let reply = Message::Reply { id, body };
+        for (message, expected) in [(reply, true), (Message::AppendEnd { stream: 1 }, false)] {
+            let frame = message.frame(vec![vec![if expected { 0 } else { REPLY_TAG }; 99].into()]);
+            let (mut rest, mut peer) = (Fragmenter::new(1, frame), Reassembler::default());
+            while !rest.is_done() {
+                let bytes = rest.next(10).0.payload.concat();
+                assert_eq!(peer.is_response(&rest.head, &bytes), expected);
+                peer.push(rest.head, bytes.into()).unwrap();
+            }
         }
     }
 

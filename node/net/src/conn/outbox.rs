@@ -119,6 +119,10 @@ impl Outbox {
         self.window.take_retransmission()
     }
 
+    pub(super) fn latency(&self, now: Instant) -> Duration {
+        self.window.latency(now)
+    }
+
     pub(super) fn round_trip(&self) -> Duration {
         self.window.round_trip()
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use polyfs_schema::limits::CLIENT_RETRY;
+use polyfs_schema::time::Instant;
 
 /// Measurements of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,15 +32,36 @@ impl LinkStats {
 pub(super) struct BulkBytes {
     sent: AtomicU64,
     received: AtomicU64,
+    /// The received bytes that belong to responses. A node also receives appends.
+    responses: AtomicU64,
+    last_moved: AtomicU64,
 }
 
 impl BulkBytes {
-    pub(super) fn add_sent(&self, bytes: usize) {
-        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+    pub(super) fn add_sent(&self, now: Instant, bytes: usize) {
+        self.add(&self.sent, now, bytes);
     }
 
-    pub(super) fn add_received(&self, bytes: usize) {
-        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
+    pub(super) fn add_received(&self, now: Instant, bytes: usize, is_response: bool) {
+        self.add(&self.received, now, bytes);
+        if is_response {
+            self.add(&self.responses, now, bytes);
+        }
+    }
+
+    fn add(&self, count: &AtomicU64, now: Instant, bytes: usize) {
+        if bytes > 0 {
+            count.fetch_add(bytes as u64, Ordering::Relaxed);
+            self.last_moved.store(now.0, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn last_moved(&self) -> Instant {
+        Instant(self.last_moved.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
     }
 
     pub(super) fn sent(&self) -> u64 {

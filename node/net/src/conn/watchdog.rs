@@ -16,10 +16,36 @@ impl Conn {
     /// Whether the peer owes a response, and has not even acknowledged a ping for [`STALL`].
     #[must_use]
     pub fn is_stalled(&self) -> bool {
+        self.is_unanswered_for(STALL)
+    }
+
+    /// The same for `span` and two round trips.
+    #[must_use]
+    pub fn is_unanswered_for(&self, span: Duration) -> bool {
         self.out.lock().as_ref().is_some_and(|out| {
-            let limit = STALL + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
+            let limit = span + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
             out.awaits_peer() && (self.clock)().since(out.unanswered_since) >= limit
         })
+    }
+
+    /// For how long no bulk data has moved in either direction.
+    #[must_use]
+    pub fn idle_time(&self) -> Duration {
+        (self.clock)().since(self.bulk_bytes.last_moved())
+    }
+
+    /// How long an acknowledgement takes now.
+    pub(crate) fn latency(&self) -> Duration {
+        let (now, out) = ((self.clock)(), self.out.lock());
+        (out.as_ref()).map_or(Duration::ZERO, |out| out.outbox.latency(now))
+    }
+
+    /// Makes [`Self::latency`] current.
+    pub(crate) fn ping(&self) {
+        if let Some(out) = self.out.lock().as_mut() {
+            out.outbox.ping();
+            self.wake_writer(out);
+        }
     }
 
     /// Whether it is direct, and waits for one of a series of retransmissions.

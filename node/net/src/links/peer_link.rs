@@ -79,6 +79,7 @@ impl PeerLink {
             relay: live.as_ref().and_then(|conn| conn.relay()),
             is_stalled: live.as_ref().is_some_and(|conn| conn.is_stalled()),
             is_losing_packets: live.as_ref().is_some_and(|conn| conn.is_losing_packets()),
+            latency: live.as_ref().map(|it| it.latency()).unwrap_or_default(),
         };
         let actions = self.route.handle_input(now, paths, input);
         if live.is_some() || !self.route.is_connecting() {

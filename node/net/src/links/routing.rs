@@ -179,6 +179,10 @@ impl<R: Runtime> Links<R> {
 
     async fn probe(self, node: NodeId) {
         let direct = (self.inner.peers.lock().get(&node)).and_then(|peer| peer.direct().cloned());
+        // The echo is judged against the relayed connection at the same moment.
+        if let Some(relayed) = self.live(node) {
+            relayed.ping();
+        }
         let has_passed = match direct {
             Some(conn) => self.echoes(&conn).await,
             None => false,

@@ -1,5 +1,5 @@
-//! Drives the node's [failure detector](polyfs_replication::detector): sends its probes, and gives up the leaderships of a
-//! stalled node. The master moves those of a slow one.
+//! Drives the node's [failure detector](polyfs_replication::detector): sends its probes, and gives up the leaderships of an
+//! outlier. The master moves those of a node whose disk is only slow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +33,9 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     /// The nodes with a voter of an awake group, in ring order from this one, and when that list expires.
     peers: (Vec<NodeId>, Instant),
-    /// The bulk bytes that its connections had carried at the last probe.
-    transferred: u64,
     /// While it is stalled: when it next decides which groups to fall silent in.
     silence_due: Option<Instant>,
-    /// When a node with lossy links next transfers its leaderships.
+    /// When a node that responds late next transfers its leaderships.
     transfers_due: Instant,
 }
 
@@ -52,7 +50,6 @@ impl<R: Runtime> FailureMonitor<R> {
             groups: Arc::clone(groups),
             master_client: Arc::clone(master_client),
             peers: Default::default(),
-            transferred: 0,
             silence_due: None,
             transfers_due: Instant::default(),
         }
@@ -68,12 +65,17 @@ impl<R: Runtime> FailureMonitor<R> {
                 self.send_probes();
             }
             let is_crowded = self.context.replica_context().lull.can_shed_load();
+            if !is_crowded {
+                for node in detector.with(Detector::bad_links) {
+                    self.context.links().report_late(node);
+                }
+            }
             let condition = detector.with(|it, now| it.judge(now, is_crowded));
             if condition.fitness != last {
                 log_change(last, condition);
                 self.master_client.contact().hurry();
             }
-            if condition.has_lossy_links() {
+            if detector.with(|it, _| it.responds_late()) {
                 self.give_up_leaders();
             }
             last = condition.fitness;
@@ -98,42 +100,43 @@ impl<R: Runtime> FailureMonitor<R> {
             self.peers = (peers, now + PEERS_LIFE);
         }
         let (links, detector) = (self.context.links(), self.context.detector());
-        let before = std::mem::replace(&mut self.transferred, links.transferred());
-        // The total falls when a connection closes.
-        let (bytes, rate) = (self.transferred.saturating_sub(before), links.uplink_rate());
-        detector.with(|it, now| it.note_transfer(now, bytes, rate));
-        let (mut nodes, mut conns) = (Vec::new(), Vec::new());
+        let is_queueing = links.uplink().is_slow_and_full(now);
+        let (mut peers, mut conns) = (Vec::new(), Vec::new());
         for node in self.peers.0.iter().copied() {
-            if let Some(conn) = links.to(node) {
-                nodes.push(node);
-                conns.push(conn);
-            }
-        }
-        let due = detector.with(|it, now| it.begin_probes(now, &nodes));
-        for (node, conn) in nodes.into_iter().zip(conns) {
-            if let Some(wait) = conn.take_retransmission() {
+            let Some(conn) = links.to(node) else { continue };
+            if let Some(wait) = conn.take_retransmission().filter(|_| !is_queueing) {
                 detector.with(|it, now| it.note_retransmission(now, node, wait));
             }
+            peers.push((node, idle_time(&self.context, &conn)));
+            conns.push(conn);
+        }
+        let due = detector.with(|it, now| it.begin_probes(now, &peers));
+        for ((node, _), conn) in peers.into_iter().zip(conns) {
             if due.contains(&node) {
                 self.probe(node, &conn);
             }
         }
     }
 
-    fn probe(&self, node: NodeId, conn: &Conn) {
-        let detector = self.context.detector().clone();
-        let call = Call::Probe(detector.with(Detector::report));
+    fn probe(&self, node: NodeId, conn: &Arc<Conn>) {
+        let call = Call::Probe(self.context.detector().with(Detector::report));
+        let link = (Arc::downgrade(&self.context), Arc::downgrade(conn));
         let answer = move |reply, _| {
+            let Some(context) = link.0.upgrade() else {
+                return;
+            };
             let report = match reply {
                 Reply::Probe(report) => Some(report),
                 _ => None,
             };
-            detector.with(|it, now| it.probe_ended(now, node, report));
+            let conn = link.1.upgrade();
+            let idle = conn.map_or(Duration::ZERO, |it| idle_time(&context, &it));
+            (context.detector()).with(|it, now| it.probe_ended(now, (node, idle), report));
         };
         conn.ask(call, vec![], Box::new(answer));
     }
 
-    /// The master's directives would have to cross the same links.
+    /// The master's directives would be as late as its other messages.
     fn give_up_leaders(&mut self) {
         let now = self.context.runtime().now().mono;
         if now >= self.transfers_due {
@@ -178,6 +181,15 @@ impl<R: Runtime> FailureMonitor<R> {
             }
             (true, Some(_)) => {}
         }
+    }
+}
+
+/// For how long no bulk data has moved that a probe on `conn` may be queued behind. All connections share a slow uplink.
+fn idle_time<R: Runtime>(context: &Context<R>, conn: &Conn) -> Duration {
+    let now = context.runtime().now().mono;
+    match context.links().uplink().is_slow_and_full(now) {
+        true => Duration::ZERO,
+        false => conn.idle_time(),
     }
 }
 

@@ -69,10 +69,10 @@ async fn transfer_leadership<R: Runtime>(
     let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
     let ranked = others.filter_map(|member| {
         let node = context.links().node_of(replica.group(), member.replica)?;
-        // Lossy links delay all responses, so an earlier one to a probe suffices.
+        // Lossy links and a starved processor delay all responses, so an earlier one to a probe suffices.
         let is_responsive = answering.contains(&member.replica.0)
             || (context.detector())
-                .with(|it, now| it.condition().has_lossy_links() && it.peer(now, node).is_some());
+                .with(|it, now| it.responds_late() && it.peer(now, node).is_some());
         let fitness = fitness(node).filter(|_| is_responsive)?;
         Some((Reverse(fitness), member.matched, member.replica))
     });

@@ -29,18 +29,15 @@ pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
         let latest = runtime.now().mono + RAFT_HEARTBEAT + ALIGNMENT;
         runtime.rest(RAFT_HEARTBEAT).await;
         let woke = runtime.now().mono;
+        (context.detector()).with(|it, now| it.timer_fired(now, woke.since(latest)));
         let is_loaded = lull.can_shed_load() || !lull.wakeups().is_empty();
         if is_loaded || context.detector().with(Detector::is_active) {
             runtime.sleep(PROBE).await;
         }
         let exact = runtime.now().mono.since(woke + PROBE);
-        let delay = if is_loaded { exact } else { Duration::ZERO };
-        lull.record_delay(delay);
-        let lateness = delay.max(woke.since(latest));
-        context.detector().with(|it, now| {
-            it.timer_fired(now, lateness);
-            it.exact_timer_fired(now, exact);
-        });
+        lull.record_delay(if is_loaded { exact } else { Duration::ZERO });
+        // The alignment of the periodic timer can hide a CPU quota.
+        (context.detector()).with(|it, now| it.timer_fired(now, exact));
     }
 }
 
