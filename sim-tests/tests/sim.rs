@@ -14,3 +14,4 @@ mod snapshots;
 mod support;
 mod tokens;
 mod volumes;
+mod witness;

@@ -99,6 +99,9 @@ pub struct NodeOptions {
     /// implies --join-only.
     #[arg(long, env = "POLYFS_COPY_ONLY", value_parser = BoolishValueParser::new())]
     pub copy_only: bool,
+    /// Vote and hold metadata, but no file data, as the small third machine beside two servers. It implies --join-only.
+    #[arg(long, env = "POLYFS_WITNESS", value_parser = BoolishValueParser::new())]
+    pub witness: bool,
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
     #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
     pub http: Option<String>,

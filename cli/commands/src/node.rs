@@ -16,6 +16,7 @@ use polyfs_daemon::node::{self, JoinConfig, JoinError, RunningNode};
 use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
 use polyfs_runtime_tokio::{Headroom, TokioRuntime};
 use polyfs_schema::level::Level;
+use polyfs_schema::placement::NodeRole;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::{cgroup, install};
 
@@ -30,6 +31,7 @@ use crate::{cluster, mount, waypoint, webhook};
 /// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
     check_address(options)?;
+    role(options)?;
     if let Some(mountpoint) = &options.mount {
         // Report a bad mount point before starting the node.
         polyfs_fuse::check(mountpoint)?;
@@ -48,6 +50,17 @@ pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Res
         tracing::warn!("{error:#}");
     }
     cluster::block_on(serve(options, database))
+}
+
+fn role(options: &NodeOptions) -> anyhow::Result<NodeRole> {
+    match (options.witness, options.copy_only) {
+        (false, false) => Ok(NodeRole::Storage),
+        (true, false) => Ok(NodeRole::Witness),
+        (false, true) => Ok(NodeRole::CopyOnly),
+        (true, true) => Err(usage(
+            "a node cannot have both --witness and --copy-only; choose one",
+        )),
+    }
 }
 
 fn is_in_host_pod() -> bool {
@@ -71,6 +84,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         },
         capacity_bytes: options.capacity.unwrap_or(0),
         memory_bytes: Some(memory_bytes),
+        role: role(options)?,
     };
     let (data, listen) = (&options.data, &options.listen);
     let mut opened = node::open(
@@ -100,9 +114,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
     if let Some(level) = options.max_feature_level {
         opened.limit_level(Level(level));
     }
-    if options.copy_only {
-        opened.set_copy_only()?;
-    }
+
     let config = JoinConfig {
         waypoints: waypoint::for_node(&runtime, options, opened.address()).await?,
         address: opened.address().to_owned(),

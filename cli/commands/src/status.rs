@@ -193,6 +193,8 @@ fn cluster_text(
             format!("{} (master)", line.id)
         } else if placement.is_copy_only(line.id) == Some(true) {
             format!("{} (copy-only)", line.id)
+        } else if placement.is_witness(line.id) == Some(true) {
+            format!("{} (witness)", line.id)
         } else {
             line.id.to_string()
         };

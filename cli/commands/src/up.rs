@@ -17,6 +17,7 @@ use polyfs_daemon::node::{self, JoinConfig, OpenedNode, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
 use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::{PlaintextPeers, TokioRuntime};
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::volume::VolumeError;
 
 use crate::cluster::{self, ClusterAccess, hosts};
@@ -148,6 +149,7 @@ async fn start_nodes(
             headroom,
             capacity_bytes: 0,
             memory_bytes: memory,
+            role: NodeRole::Storage,
         };
         opened.push(node::open(runtime, &data, None, limits, &listen, None).await?);
     }

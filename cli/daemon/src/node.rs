@@ -17,6 +17,7 @@ use polyfs_runtime_tokio::{
 };
 use polyfs_schema::ids::{ClusterId, NodeId, StoreId};
 use polyfs_schema::level::Level;
+use polyfs_schema::placement::NodeRole;
 use polyfs_server::bootstrap::{self, Bootstrap};
 pub use polyfs_server::join::{JoinConfig, JoinError};
 use polyfs_server::join::{Joined, StopSignal, join};
@@ -48,14 +49,6 @@ pub trait OpenedNode {
 
     /// Disables the feature levels after `newest`.
     fn limit_level(&mut self, newest: Level);
-
-    /// Makes the node hold only non-voting copies.
-    ///
-    /// # Errors
-    /// If the implementation does not support that.
-    fn set_copy_only(&mut self) -> anyhow::Result<()> {
-        bail!("this node cannot be copy-only")
-    }
 
     /// Makes an empty node the first member of a new cluster without consulting a waypoint. This is safe only if the same
     /// process runs the only waypoint.
@@ -89,6 +82,8 @@ pub struct Limits {
     pub capacity_bytes: u64,
     /// Its memory budget.
     pub memory_bytes: Option<u64>,
+    /// What it holds.
+    pub role: NodeRole,
 }
 
 /// Opens the directory `data` and listens at `listen`. `advertise` is the `HOST:PORT` for peers, if that differs.
@@ -177,12 +172,15 @@ impl Opened {
         let dir = sizing::open_data_dir(data, limits.headroom, capacity).with_context(context)?;
         let log_space = dir.database_dir().as_deref().unwrap_or(&dir).space();
         let mut config = sizing::store_config(log_space.with_context(context)?.total, capacity);
+        if limits.role == NodeRole::Witness {
+            sizing::fit_to_witness(&mut config);
+        }
         config.fit(memory);
         let dir = Arc::new(dir.with_cipher(cipher));
         let mut store = Store::open(runtime, Arc::clone(&dir), config)
             .await
             .with_context(|| describe(data, capacity))?;
-        store.memory = memory;
+        (store.memory, store.role) = (memory, limits.role);
         Ok(Self {
             runtime: runtime.clone(),
             data: data.to_path_buf(),
@@ -265,11 +263,6 @@ impl OpenedNode for Opened {
 
     fn limit_level(&mut self, newest: Level) {
         self.store.levels = self.store.levels.up_to(newest);
-    }
-
-    fn set_copy_only(&mut self) -> anyhow::Result<()> {
-        self.store.is_copy_only = true;
-        Ok(())
     }
 
     fn bootstrap_alone(&mut self) -> anyhow::Result<()> {

@@ -14,6 +14,8 @@ use polyfs_store::disk::Dir as _;
 const SMALL_DISK_BYTES: u64 = 40 << 30;
 /// The first step by which data files grow, and as much again for the database.
 const WORKING_BYTES: u64 = 128 << 20;
+/// The reserve of a witness: one more log segment, and as much for the database.
+const WITNESS_RESERVE_BYTES: u64 = 64 << 20;
 /// The file that holds the largest automatic headroom that the node has had, in decimal bytes.
 const HEADROOM_FILE: &str = ".headroom";
 
@@ -31,6 +33,15 @@ pub(crate) fn store_config(total_bytes: u64, capacity_bytes: u64) -> StoreConfig
         config.log.segment_bytes /= 2;
     }
     config
+}
+
+/// A witness logs no file data, and has none to delete. It keeps its segments if it becomes a storage node, so they have the
+/// size of those on a small disk.
+pub(crate) fn fit_to_witness(config: &mut StoreConfig) {
+    config.log.segment_bytes = StoreConfig::default().log.segment_bytes / 2;
+    (config.log.segments_initial, config.log.segments_spare) = (2, 1);
+    let reserve = &mut config.state.reserve;
+    (reserve.bytes_min, reserve.bytes_max) = (WITNESS_RESERVE_BYTES, WITNESS_RESERVE_BYTES);
 }
 
 /// The free space that a new node needs, without the headroom. The arguments are those of [`store_config`].

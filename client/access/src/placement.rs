@@ -6,6 +6,7 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::ids::{NodeId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::placement::PlacementStatus;
@@ -31,6 +32,20 @@ pub async fn copy_only_nodes<R: Runtime>(access: &Access<R>) -> Option<Vec<NodeI
     let request = MasterRequest::Operator(Request::CopyOnlyNodes);
     match access.ask_master(request).await? {
         MasterReply::Operator(Answer::CopyOnlyNodes(nodes)) => Some(nodes),
+        _ => None,
+    }
+}
+
+/// The witnesses of a cluster at `level`. `None` if the master does not respond in time.
+pub async fn witnesses<R: Runtime>(access: &Access<R>, level: Level) -> Option<Vec<NodeId>> {
+    if level < Level::WITNESSES {
+        return Some(Vec::new());
+    }
+    match access
+        .ask_master(MasterRequest::Operator(Request::Witnesses))
+        .await?
+    {
+        MasterReply::Operator(Answer::Witnesses(nodes)) => Some(nodes),
         _ => None,
     }
 }

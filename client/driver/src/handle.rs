@@ -141,6 +141,13 @@ impl ClientHandle {
         self.0.statfs().last()
     }
 
+    /// The bytes that could still be written as of the latest [`Call::StatFs`], if need be with fewer replicas. `None` below
+    /// feature level 11, where its free space is this figure.
+    #[must_use]
+    pub fn writable_bytes(&self) -> Option<u64> {
+        self.0.statfs().writable_bytes()
+    }
+
     /// Calls `then` on the executor after `delay`. It must not block.
     pub fn after(&self, delay: Duration, then: Box<dyn FnOnce() + Send>) {
         let (this, due) = (self.clone(), self.now() + delay);

@@ -14,6 +14,7 @@ pub(crate) struct Statfs {
     /// The session that was last opened or renewed.
     session: AtomicU64,
     last: Mutex<Option<VolumeStats>>,
+    writable_bytes: Mutex<Option<u64>>,
 }
 
 impl Statfs {
@@ -36,6 +37,14 @@ impl Statfs {
             MasterReply::Operator(Answer::Volume(VolumeReply::ClusterStats(stats))) => {
                 (None, stats)
             }
+            MasterReply::Operator(Answer::Volume(VolumeReply::Statfs {
+                volume,
+                cluster,
+                writable_bytes,
+            })) => {
+                *self.writable_bytes.lock() = Some(writable_bytes);
+                (volume, volume.map_or(cluster, Into::into))
+            }
             MasterReply::Opened { session, .. } | MasterReply::OpenedInEra { session, .. } => {
                 self.session.fetch_max(session.0, Ordering::AcqRel);
                 return reply;
@@ -44,6 +53,10 @@ impl Statfs {
         };
         *self.last.lock() = volume;
         MasterReply::Stats(stats)
+    }
+
+    pub(crate) fn writable_bytes(&self) -> Option<u64> {
+        *self.writable_bytes.lock()
     }
 
     pub(crate) fn last(&self) -> Option<VolumeStats> {

@@ -11,7 +11,10 @@ mod registration;
 mod report;
 mod restarts;
 mod retry;
+mod role_labels;
 mod watchdog;
+
+pub use self::role_labels::save_role_label;
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
@@ -24,7 +27,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_supervisor::checks::Checks;
 use polyfs_supervisor::disk_key::{self, AgentKey};
 use polyfs_supervisor::stop_gate::RestartGate;
-use polyfs_supervisor::{agent, host_disks, install, secret, tags};
+use polyfs_supervisor::{agent, host_disks, install, role, secret, tags};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -107,7 +110,7 @@ async fn serve(config: &Config) -> Result<Infallible> {
         }
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
-    let checks = Checks::default();
+    let checks = agent.checks.clone();
     options::start(docker.clone(), dir.clone(), checks.clone())?;
     tokio::spawn(exclusive::watch(
         docker.clone(),
@@ -149,6 +152,7 @@ struct Agent<'a> {
     dir: HostDir,
     release: String,
     gate: RestartGate,
+    checks: Checks,
     discovery: Discovery,
     /// Whether the host keeps its own secret instead of the deployed one.
     has_stale_secret: watch::Sender<bool>,
@@ -180,6 +184,7 @@ impl<'a> Agent<'a> {
         Ok(Self {
             config,
             gate: RestartGate::default(),
+            checks: Checks::default(),
             release: install::runtime(Path::new("/"), &dir).await?,
             discovery: Discovery::new(docker.clone(), dir.clone())?,
             has_stale_secret: watch::Sender::new(has_stale_secret),
@@ -215,6 +220,15 @@ impl<'a> Agent<'a> {
         tags::set_flag(&mut settings.node_flags, label(&info, TAGS_LABEL))?;
         if settings.waypoints.is_empty() {
             self.discovery.fill(&info, &mut settings).await?;
+            let of_node = self.dir.read(Entry::RoleLabel)?;
+            let of_engine = label(&info, &format!("{}=", role_labels::LABEL));
+            role::apply(
+                &self.dir,
+                of_node.as_deref().or(of_engine),
+                &self.checks,
+                &mut settings,
+            )
+            .await?;
         }
         let saved = self.gate.save(&self.dir, &settings).await;
         install::wrapper(&self.dir, &settings.waypoints)?;

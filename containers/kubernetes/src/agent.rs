@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::disk_key::{self, AgentKey};
 use polyfs_supervisor::host_dir::{self, HostDir};
+use polyfs_supervisor::role::{self, HostRole};
 use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::stop_gate::RestartGate;
 use polyfs_supervisor::{agent, host_disks, install, mount_service, secret, socket, tags};
@@ -21,7 +22,7 @@ use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
-use crate::objects::{Node, Strings};
+use crate::objects::{Metadata, Node, Strings};
 use crate::pods::LocalPods;
 use crate::{HOST_DIR, dead_mounts, guard, leader, registration, report, settings};
 
@@ -31,6 +32,8 @@ const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// With the value `false`, a node only mounts.
 const STORAGE_LABEL: &str = "polyfs/storage";
+/// Its value is a [`HostRole`]. Unlike the other labels, it applies without a restart of the agent.
+const ROLE_LABEL: &str = "polyfs/role";
 /// Overrides [`Config::disks`].
 const DISKS_ANNOTATION: &str = "polyfs/data";
 /// Overrides `POLYFS_TAGS`.
@@ -151,6 +154,8 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
 
 /// What the node's labels ask for.
 struct Role {
+    /// The value of [`ROLE_LABEL`].
+    label: Option<String>,
     /// `None` if the node only mounts.
     address: Option<IpAddr>,
     node_flags: Vec<String>,
@@ -160,6 +165,11 @@ struct Role {
 fn exclusion(labels: &Strings, required: &[(String, String)]) -> Option<String> {
     if labels.get(STORAGE_LABEL).is_some_and(|it| it == "false") {
         return Some(format!("has the label {STORAGE_LABEL}=false"));
+    }
+    if HostRole::parse(labels.get(ROLE_LABEL).map(String::as_str))
+        .is_ok_and(|it| it == HostRole::Mounts)
+    {
+        return Some(format!("has the label {ROLE_LABEL}=mounts"));
     }
     let (key, value) = required
         .iter()
@@ -200,8 +210,15 @@ impl Agent<'_> {
         }
         // A node that only mounts may yet get the labels of a storage node, and the cluster may be waiting for its first.
         let is_waiting = |role: &Role| role.address.is_none() && Settings::load(self.dir).is_err();
-        if self.role.as_ref().is_none_or(is_waiting) {
-            self.role = Some(self.read_role().await?);
+        let metadata = self.read_metadata().await?;
+        let label = metadata.labels.get(ROLE_LABEL);
+        let is_relabelled = |role: &Role| role.label.as_ref() != label;
+        if self
+            .role
+            .as_ref()
+            .is_none_or(|it| is_waiting(it) || is_relabelled(it))
+        {
+            self.role = Some(self.role_of(&metadata)?);
         }
         let role = self.role.as_ref().expect("the role has been read");
         let mut settings = Settings {
@@ -213,6 +230,13 @@ impl Agent<'_> {
         };
         if !is_external {
             self.discovery.fill(role.address, &mut settings).await?;
+            role::apply(
+                self.dir,
+                role.label.as_deref(),
+                &self.api.checks,
+                &mut settings,
+            )
+            .await?;
         }
         install::wrapper(self.dir, &settings.waypoints)?;
         self.gate.save(self.dir, &settings).await?;
@@ -258,16 +282,21 @@ impl Agent<'_> {
         Ok(())
     }
 
-    async fn read_role(&self) -> Result<Role> {
+    async fn read_metadata(&self) -> Result<Metadata> {
         let name = &self.config.node_name;
         let node = self.api.get::<Node>(Kind::NODE, "", name).await?;
-        let metadata = node
+        Ok(node
             .with_context(|| format!("there is no node {name}"))?
-            .metadata;
+            .metadata)
+    }
+
+    fn role_of(&self, metadata: &Metadata) -> Result<Role> {
         let labels = &metadata.labels;
         let exclusion = exclusion(labels, &self.config.storage_labels);
         let is_excluded = exclusion.is_some();
         match exclusion {
+            // The role label drains such a node.
+            Some(_) if self.dir.has_joined() && labels.contains_key(ROLE_LABEL) => {}
             Some(reason) if self.dir.has_joined() => {
                 tracing::warn!("this node {reason}, but already stores data and continues to");
             }
@@ -283,6 +312,7 @@ impl Agent<'_> {
         let disks = metadata.annotation(DISKS_ANNOTATION);
         node_flags.extend(host_disks::flag(self.dir, disks, &self.config.disks)?);
         Ok(Role {
+            label: labels.get(ROLE_LABEL).cloned(),
             address: self
                 .config
                 .node_ip

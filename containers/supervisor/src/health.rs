@@ -54,6 +54,8 @@ struct Node {
     #[serde(default)]
     shards: u64,
     installation: Option<String>,
+    witness: Option<bool>,
+    copy_only: Option<bool>,
 }
 
 impl Node {
@@ -159,6 +161,22 @@ impl Status {
             .filter_map(|it| it.id)
     }
 
+    /// How many hosts besides `host` have a live storage node, and whether one has a live witness.
+    pub(crate) fn voters_besides(&self, host: IpAddr) -> (usize, bool) {
+        let others = self
+            .nodes
+            .iter()
+            .filter(|it| !it.is_on(host) && it.state == "alive");
+        let storage = others
+            .clone()
+            .filter(|it| (it.witness, it.copy_only) == (Some(false), Some(false)));
+        let hosts = storage.filter_map(|it| Some(it.address.rsplit_once(':')?.0));
+        (
+            BTreeSet::from_iter(hosts).len(),
+            others.clone().any(|it| it.witness == Some(true)),
+        )
+    }
+
     /// Whether `host` has no data, and gets none.
     pub fn is_vacated(&self, host: IpAddr) -> bool {
         let mut own = self.nodes.iter().filter(|it| it.is_on(host));
@@ -226,6 +244,8 @@ mod tests {
             replicas,
             shards: 0,
             installation: None,
+            witness: None,
+            copy_only: None,
         };
         Status {
             health: health.into(),

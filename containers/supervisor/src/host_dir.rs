@@ -59,6 +59,10 @@ pub enum Entry {
     Cache,
     /// The last local volume that a migration has copied, and its copy.
     Migration,
+    /// The role that the host has taken, unless it has always stored data.
+    Role,
+    /// The role label of the host's Swarm node, as a manager last reported it.
+    RoleLabel,
 }
 
 /// The host directory, at the path where this process sees it.
@@ -97,6 +101,8 @@ impl HostDir {
             Entry::DiskKey => "disk-key.sock",
             Entry::Cache => "cache",
             Entry::Migration => "migration",
+            Entry::Role => "role",
+            Entry::RoleLabel => "role-label",
             Entry::PluginLock => "plugin.lock",
             Entry::Restarts => "restarts.json",
         })

@@ -24,6 +24,7 @@ pub mod options;
 mod process;
 mod propagation;
 pub mod reconciler;
+pub mod role;
 pub mod secret;
 pub mod service;
 pub mod settings;

@@ -45,6 +45,7 @@ mod survey;
 mod transfers;
 mod uplinks;
 mod volume_health;
+mod witnesses;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -71,6 +72,7 @@ use polyfs_schema::writer::{CommitCount, WriteCount};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
+pub use self::free_space::FreeSpace;
 pub use self::pass::{Decisions, Pass};
 use super::domains::Domains;
 use super::entry::Entry;
@@ -541,55 +543,6 @@ impl Controller {
         Domains::of_members(state, &self.boot_ids)
     }
 
-    /// How many bytes of replicated data the live nodes can still take.
-    #[must_use]
-    pub fn writable_bytes(&self, now: Instant, state: &MasterState) -> u64 {
-        let live = self.tier_vitals(now, state, None);
-        let free = Vec::from_iter(live.map(|(node, vitals)| (node, vitals.free_bytes())));
-        let copies =
-            survey::target_replica_count(state.chosen().replicas, state.voting_nodes().count());
-        free_space::writable_bytes(&free, &self.domains(state), copies)
-    }
-
-    /// As [`Self::writable_bytes`], under a volume's policy; `None` if it has no pool.
-    #[must_use]
-    pub fn writable_pool_bytes(
-        &self,
-        now: Instant,
-        state: &MasterState,
-        volume: VolumeId,
-    ) -> Option<u64> {
-        let policy = state.pool_policy(volume)?;
-        let tag = policy.disks.as_deref();
-        let free = Vec::from_iter(
-            self.tier_vitals(now, state, tag)
-                .map(|(node, it)| (node, it.free_bytes())),
-        );
-        let nodes = state
-            .voting_nodes()
-            .filter(|(node, _)| state.has_tag(*node, tag))
-            .count();
-        match policy.is_everywhere {
-            // While no node has the tag, the data stays where it is.
-            _ if nodes == 0 => None,
-            true => {
-                let ratios = self.capacity_ratios(now, state, &self.domains(state), tag);
-                // Unless it has to vote, a small disk beside a large one gets nothing.
-                let large = free.iter().filter(|(node, _)| !ratios.is_small(*node));
-                let has_voters = large.clone().count() >= policy.replicas;
-                let used = free
-                    .iter()
-                    .filter(|it| !has_voters || !ratios.is_small(it.0));
-                Some(used.map(|(_, bytes)| *bytes).min().unwrap_or(0))
-            }
-            false => Some(free_space::writable_bytes(
-                &free,
-                &self.domains(state),
-                survey::target_replica_count(policy.replicas, nodes),
-            )),
-        }
-    }
-
     /// Whether a volume's buffered writes may not fit, even if those of the shared regions do.
     #[must_use]
     pub fn is_pool_low_on_space(
@@ -607,7 +560,7 @@ impl Controller {
         })
     }
 
-    /// The vitals of the live nodes that may vote, and that have the tag if one is given.
+    /// The vitals of the live storage nodes that have the tag if one is given.
     pub fn tier_vitals(
         &self,
         now: Instant,
@@ -619,6 +572,7 @@ impl Controller {
             self.liveness(now, *node) == Liveness::Alive
                 && state.has_tag(*node, tag)
                 && !state.is_copy_only(*node)
+                && !state.is_witness(*node)
         })
     }
 

@@ -29,6 +29,18 @@ pub(crate) struct MachineCounts {
     pub(crate) usable: usize,
 }
 
+/// The nodes of its tier that a group may use. It matters only in a cluster with a witness.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Members {
+    /// All of them, as for metadata.
+    #[default]
+    Any,
+    /// Those that hold file data.
+    Storage,
+    /// Those, and any witness: it holds no data, so it needs no tag.
+    Witnessed,
+}
+
 /// The replicas that a group should have, given enough nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Goal {
@@ -41,6 +53,9 @@ pub(crate) struct Goal {
     pub(crate) is_everywhere: bool,
     /// The nodes that may store it, as an index into [`Goals::tags`]. Tier 0 has all nodes.
     pub(crate) tier: usize,
+    pub(crate) members: Members,
+    /// A volume has chosen its number of replicas, towards which a witness does not count.
+    pub(crate) rejects_witness: bool,
     pub(crate) prefers_ssd: bool,
     /// The owner of its pool.
     pub(crate) pool: Option<VolumeId>,
@@ -109,6 +124,8 @@ impl Goals {
                 is_raised: false,
                 is_everywhere: policy.is_everywhere,
                 tier,
+                members: Members::Any,
+                rejects_witness: false,
                 prefers_ssd: false,
                 pool: Some(id),
                 is_abandoned,

@@ -36,5 +36,6 @@ pub mod tasks;
 pub mod tolerance;
 pub mod volume;
 pub mod waypoint;
+pub mod witnesses;
 
 pub use polyfs_schema::{admin as operator, master_log as entry};

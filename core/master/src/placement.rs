@@ -53,6 +53,7 @@ pub(super) struct NodeInfo {
     /// Whether it had several long absences recently.
     pub(super) is_often_away: bool,
     pub(super) is_ssd: bool,
+    pub(super) is_witness: bool,
     /// Whether it holds data that a policy keeps there even when it is full.
     pub(super) has_bound_data: bool,
     /// The number of incoming replicas.
@@ -88,6 +89,8 @@ pub(super) struct GroupInfo {
     pub(super) is_size_known: bool,
     /// The index of the tier that may hold it.
     pub(super) tier: usize,
+    /// It is a data region in a cluster with a witness, which would hold none of its bytes.
+    pub(super) is_data: bool,
     pub(super) prefers_ssd: bool,
     /// It is one of the initial groups, and none of them has been split. They are distributed by count, without throttling.
     pub(super) is_young: bool,
@@ -204,8 +207,8 @@ impl Layout {
 
     /// Accounts for a group's holder number `at`, and makes it a partner of the holders before it.
     fn count(&mut self, group: usize, at: usize) {
-        let (bytes, holders) = (self.weight(group), &self.groups[group].holders);
-        let node = holders[at];
+        let holders = &self.groups[group].holders;
+        let (node, bytes) = (holders[at], self.weight_on(group, holders[at]));
         self.assignments[node].bytes = self.assignments[node].bytes.saturating_add(bytes);
         self.assignments[node].groups.push(group);
         for other in &holders[..at] {
@@ -319,7 +322,8 @@ impl Layout {
     /// Whether a node has no replica of the group, and enough free space for one. An awaited node is assumed to have
     /// the space.
     fn can_take(&self, group: usize, node: usize) -> bool {
-        let (is_in_tier, group) = (self.is_in_tier(group, node), &self.groups[group]);
+        let is_in_tier = self.is_in_tier(group, node) && !self.is_witness_of(group, node);
+        let group = &self.groups[group];
         // Only a group that lacks redundancy may take the space of applications.
         let fits = match group.is_growing {
             true => self.keeps_margin(node, group.bytes),
@@ -329,6 +333,33 @@ impl Layout {
             && (fits || self.nodes[node].is_awaited)
             && !group.holders.contains(&node)
             && !group.former.contains(&node)
+    }
+
+    /// Whether a node's replica of a group would be a witness replica.
+    fn is_witness_of(&self, group: usize, node: usize) -> bool {
+        self.groups[group].is_data && self.nodes[node].is_witness
+    }
+
+    fn weight_on(&self, group: usize, node: usize) -> u64 {
+        match self.is_witness_of(group, node) {
+            true => 0,
+            false => self.weight(group),
+        }
+    }
+
+    /// As [`Self::can_take`], but a witness qualifies too, if the replicas except `from` are two full ones on two machines.
+    /// No optional move goes to a witness.
+    fn can_receive(&self, group: usize, from: Option<usize>, node: usize) -> bool {
+        if !self.is_witness_of(group, node) {
+            return self.can_take(group, node);
+        }
+        let (known, target) = (&self.groups[group], &self.nodes[node]);
+        let others = Vec::from_iter(self.others(group, from).map(|it| &self.nodes[it]));
+        matches!(others[..], [one, other] if !one.is_witness && !other.is_witness && one.domain.machine != other.domain.machine)
+            && self.is_in_tier(group, node)
+            && (target.is_open || target.is_awaited)
+            && !known.holders.contains(&node)
+            && !known.former.contains(&node)
     }
 
     fn is_at_send_limit(&self, group: usize) -> bool {
@@ -376,7 +407,7 @@ impl Layout {
         let targets = self
             .candidates(group)
             .into_iter()
-            .filter(|node| self.can_take(group, *node));
+            .filter(|node| self.can_receive(group, from, *node));
         let (_, is_busy, _, node) = targets.filter_map(rank).min()?;
         (!is_busy).then_some(node)
     }
@@ -391,7 +422,9 @@ impl Layout {
     /// Whether [`Self::pick`] finds a node, now or after other moves.
     pub(super) fn has_target(&self, group: usize, from: Option<usize>) -> bool {
         let nodes = self.candidates_by_zone(group, from);
-        nodes.into_iter().any(|node| self.can_take(group, node))
+        nodes
+            .into_iter()
+            .any(|node| self.can_receive(group, from, node))
     }
 
     /// The nodes that could take a group's missing replica if they had the space. Empty if another node can.
@@ -404,6 +437,7 @@ impl Layout {
         } = &self.groups[group];
         let mut nodes = self.candidates_by_zone(group, None);
         nodes.retain(|it| self.nodes[*it].is_open && !holders.contains(it) && !former.contains(it));
+        nodes.retain(|it| !self.is_witness_of(group, *it));
         nodes
     }
 
@@ -439,10 +473,12 @@ impl Layout {
 
     /// Records a new replica of a group on a node.
     pub(super) fn add(&mut self, group: usize, to: usize) {
-        let known = &mut self.groups[group];
+        let (is_full, known) = (!self.is_witness_of(group, to), &mut self.groups[group]);
         known.is_movable = false;
         known.holders.push(to);
-        self.nodes[to].spare_bytes = self.nodes[to].spare_bytes.saturating_sub(known.bytes);
+        self.nodes[to].spare_bytes = self.nodes[to]
+            .spare_bytes
+            .saturating_sub(known.bytes * u64::from(is_full));
         if let Some(sender) = known.sender.filter(|_| known.bytes > 0) {
             self.nodes[to].receiving += 1;
             self.nodes[sender].sending += 1;
@@ -452,7 +488,7 @@ impl Layout {
 
     /// Records a move.
     pub(super) fn shift(&mut self, PlannedMove { group, from, to }: PlannedMove) {
-        let (weight, known) = (self.weight(group), &mut self.groups[group]);
+        let (weight, known) = (self.weight_on(group, from), &mut self.groups[group]);
         known.holders.retain(|node| *node != from);
         known.former.push(from);
         self.nodes[from].leaving += 1;

@@ -44,6 +44,7 @@ pub use polyfs_schema::master_state::{
 };
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::place::{Ino, PLACES, Places};
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::request::Space;
 use polyfs_schema::security::{PublicKey, TokenRecord};
 use polyfs_schema::time::Timestamp;
@@ -117,6 +118,8 @@ pub struct MasterState {
     pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
     /// The nodes that were last started with `--copy-only`.
     copy_only: BTreeSet<NodeId>,
+    /// The same for `--witness`.
+    witnesses: BTreeSet<NodeId>,
     /// The sessions whose mounts have no timeout.
     patient: BTreeSet<SessionId>,
     /// The claims of containers.
@@ -226,6 +229,7 @@ impl MasterState {
             webhook: Default::default(),
             tags: BTreeMap::new(),
             copy_only: BTreeSet::new(),
+            witnesses: BTreeSet::new(),
             patient: BTreeSet::new(),
             tasks: task_claims::TaskTable::default(),
             applying_at: None,
@@ -240,7 +244,7 @@ impl MasterState {
     }
 
     fn first_group(&mut self, id: GroupId, region: Option<(Space, Places)>) {
-        let replica = self.next_replica();
+        let replica = self.header.last_replica.issue(false);
         let replicas = BTreeMap::from([(
             replica,
             Replica {
@@ -256,11 +260,6 @@ impl MasterState {
             split: Vec::new(),
         };
         self.groups.insert(id, group);
-    }
-
-    const fn next_replica(&mut self) -> ReplicaId {
-        self.header.last_replica.0 += 1;
-        self.header.last_replica
     }
 
     /// Applies the next entry of the log. It has no time, so it records no event. Use [`Self::apply_all`] for the contents of
@@ -330,7 +329,8 @@ impl MasterState {
                 capacity,
                 draining: false,
             }),
-            Entry::JoinCopyOnly(joiner) => self.join_copy_only(joiner),
+            Entry::JoinCopyOnly(joiner) => self.join_as(joiner, NodeRole::CopyOnly),
+            Entry::JoinWitness(joiner) => self.join_as(joiner, NodeRole::Witness),
             Entry::SetDraining { node, draining } => self.set_draining(node, draining),
             Entry::Drain { node, others_min } => self.drain(node, others_min),
             Entry::SetDead { node, dead } => self.set_dead(node, dead),
@@ -635,6 +635,7 @@ impl MasterState {
             .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
             .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
             .chain(self.copy_only.iter().map(|id| Piece::CopyOnly(*id)))
+            .chain(self.witnesses.iter().map(|id| Piece::Witness(*id)))
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(losses.map(|(id, v)| Piece::WriteLosses(*id, v.clone())))
@@ -688,6 +689,7 @@ impl MasterState {
                 Piece::Patient(id) => drop(state.patient.insert(id)),
                 Piece::Occupant(id, value) => drop(state.occupants.insert(id, value)),
                 Piece::CopyOnly(id) => drop(state.copy_only.insert(id)),
+                Piece::Witness(id) => drop(state.witnesses.insert(id)),
                 Piece::MountClaims(id, value) => drop(state.tasks.mounts.insert(id, value)),
                 Piece::Services(id, value) => drop(state.tasks.swarms.insert(id, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),

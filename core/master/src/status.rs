@@ -107,6 +107,7 @@ impl Controller {
         let level = controller.level_status(now, state);
         reasons.extend(controller.old_mounts(state, &level));
         reasons.extend(controller.avoided_nodes(state));
+        reasons.extend(controller.small_disk(now, state));
         let mut regions = RegionCounts {
             under_replicated: health.under_replicated,
             unavailable: health.unavailable,

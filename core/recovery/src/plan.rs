@@ -368,9 +368,9 @@ fn candidates<'a>(survivors: &'a [Survivor<'a>]) -> Vec<Candidate<'a>> {
 }
 
 fn home(old: &MasterState, survivors: &[&Inventory]) -> NodeId {
-    let mut nodes = survivors.iter().map(|it| it.node);
-    let encrypted = nodes.find(|it| old.has_tag(*it, Some(ENCRYPTED)));
-    encrypted.unwrap_or(survivors[0].node)
+    let nodes = survivors.iter().map(|it| it.node);
+    let best = nodes.min_by_key(|it| (!old.has_tag(*it, Some(ENCRYPTED)), old.is_witness(*it)));
+    best.unwrap_or(survivors[0].node)
 }
 
 fn fenced_nodes(
@@ -481,8 +481,7 @@ impl Planner<'_> {
     }
 
     fn seat(&mut self, node: NodeId) -> Seat {
-        self.state.header.last_replica.0 += 1;
-        let replica = self.state.header.last_replica;
+        let replica = self.state.header.last_replica.issue(false);
         Seat { node, replica }
     }
 

@@ -28,4 +28,5 @@ pub mod route;
 pub mod saturation;
 pub mod sleepers;
 pub mod uplink;
+pub mod witness;
 pub mod write_gate;

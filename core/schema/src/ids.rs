@@ -84,7 +84,47 @@ impl GroupId {
     pub const MASTER: Self = Self(0);
 }
 
+/// No cluster without a witness reaches this replica ID. From here on, the odd IDs are those of witness replicas.
+const WITNESS_IDS_FROM: u64 = 1_000_000_000;
+
+impl ReplicaId {
+    /// Whether this is a witness replica, which votes in a data region and holds none of its state. Every membership, region
+    /// map and recovery report thus shows the kind of each replica, and no replica can change its kind. Level 11.
+    #[must_use]
+    pub const fn is_witness(self) -> bool {
+        self.0 >= WITNESS_IDS_FROM && self.0 % 2 == 1
+    }
+
+    /// Advances this counter of issued IDs to the next ID of the given kind, and returns that.
+    pub const fn issue(&mut self, is_witness: bool) -> Self {
+        self.0 += 1;
+        if is_witness && self.0 < WITNESS_IDS_FROM {
+            self.0 = WITNESS_IDS_FROM;
+        }
+        if self.is_witness() != is_witness {
+            self.0 += 1;
+        }
+        *self
+    }
+}
+
 impl SessionId {
     /// The session of internal operations: the controller, coordinators and garbage collection.
     pub const CLUSTER: Self = Self(0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_ids_rise_and_keep_their_kind() {
+        let mut last = ReplicaId(4);
+        assert_eq!(last.issue(false), ReplicaId(5));
+        for is_witness in [false, true, true, false, false, true] {
+            let (before, id) = (last, last.issue(is_witness));
+            assert!(id > before);
+            assert_eq!(id.is_witness(), is_witness);
+        }
+    }
 }

@@ -26,6 +26,10 @@ impl Level {
     pub const LASTING_SESSION_ENDS: Self = Self(11);
     /// The cluster posts its problems to a webhook.
     pub const WEBHOOK: Self = Self(11);
+    /// A node may be a witness, whose replicas of data regions vote and hold nothing.
+    pub const WITNESSES: Self = Self(11);
+    /// The free space of statfs is what fits on all replicas. Allocations get a figure of their own.
+    pub const REPLICATED_SPACE: Self = Self(11);
     /// The master reports the space that background work may take.
     pub const SPARE_SPACE: Self = Self(11);
     /// A data region reports which pages a chunk has at a snapshot.

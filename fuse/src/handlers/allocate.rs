@@ -49,7 +49,13 @@ impl Allocation {
                 return self.reply.error(failure(outcome));
             };
             let volume = self.cx.client.volume_stats();
-            let (stats, error) = space::for_allocation(self.len, stats, volume);
+            let (mut stats, error) = space::for_allocation(self.len, stats, volume);
+            // One full disk of three leaves statfs no free space, but fails no write.
+            if let Some(bytes) = self.cx.client.writable_bytes()
+                && error == FsError::NoSpace
+            {
+                stats.bytes_free = bytes;
+            }
             if !lacks(self.len, allocated, stats) {
                 self.apply();
             } else if error == FsError::NoSpace && rechecks > 0 {

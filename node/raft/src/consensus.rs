@@ -54,7 +54,9 @@ impl<R: Runtime> Parts<R> {
         is_hibernating: IsHibernating<R>,
     ) -> Result<Raft<R>, Failure<R>> {
         let (networks, state) = ((self.networks)(is_hibernating), self.state.clone());
-        Box::pin(Raft::new(self.id.0, config(), networks, log, state)).await
+        let raft = Box::pin(Raft::new(self.id.0, config(), networks, log, state)).await?;
+        raft.runtime_config().elect(!self.id.is_witness());
+        Ok(raft)
     }
 }
 
@@ -145,6 +147,7 @@ impl<R: Runtime> Consensus<R> {
     pub(super) fn set_timers(&self, ticks: bool, campaigns: bool) {
         let current = self.current.lock();
         current.raft.runtime_config().tick(ticks);
+        let campaigns = campaigns && !self.parts.id.is_witness();
         current.raft.runtime_config().elect(campaigns);
     }
 

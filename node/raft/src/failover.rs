@@ -75,7 +75,9 @@ async fn drive<R: Runtime>(
                 let current = read_state(raft.as_ref()?, |state| *state.vote_ref());
                 Input::Replica {
                     vote: plain_vote(current.await.ok()?),
-                    can_campaign: !replica.is_broken() && !replica.is_held_back(),
+                    can_campaign: !replica.is_broken()
+                        && !replica.is_held_back()
+                        && !replica.id().is_witness(),
                 }
             }
             Action::PreVote => {

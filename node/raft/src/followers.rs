@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use polyfs_collections::CompactSort as _;
+use polyfs_collections::SortedMap;
+use polyfs_replication::witness::WitnessGate;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::time::Instant;
 
@@ -27,6 +29,8 @@ pub(super) struct Followers {
     pub(super) acknowledged: Acknowledged,
     /// The leadership that is being transferred. The transfer target needs the whole log at once.
     pub(super) transferred: Option<Vote>,
+    /// By term and witness replica. They outlive the streams too.
+    pub(super) witness_gates: SortedMap<(u64, ReplicaId), WitnessGate>,
     order: Vec<Follower>,
     streams: u64,
     /// Requests that are not known to be committed: the last index of each, and when it was first sent.
@@ -68,6 +72,10 @@ impl Followers {
     pub(super) fn follows(&mut self, id: ReplicaId, distance: u64) -> StreamId {
         self.streams += 1;
         let stream = StreamId(self.streams);
+        // A witness replica waits for the other follower, so that must never wait for it.
+        if id.is_witness() {
+            return stream;
+        }
         self.order.retain(|follower| follower.id != id);
         self.order.push(Follower {
             id,

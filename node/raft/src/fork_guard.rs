@@ -187,7 +187,9 @@ impl<R: Runtime> ForkGuard<R> {
     }
 
     async fn compare_entry(self: Arc<Self>, replica: Replica<R>, leader: Vote, last: LogId) {
-        let request = ForkRequest::CompareEntry(last, self.log.head_checksum(last).await);
+        // The entries of a witness replica are blank.
+        let checksum = self.log.head_checksum(last).await;
+        let request = ForkRequest::CompareEntry(last, checksum.filter(|_| !self.id.is_witness()));
         if self.ask(sender_of(leader), request).await == Some(ForkResponse::EntryDiffers(true)) {
             let conflict = Conflict::EntriesDiffer(last.index());
             let detected = self

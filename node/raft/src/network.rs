@@ -9,6 +9,7 @@ mod chain;
 mod difference_sender;
 pub mod fetch;
 mod snapshot_sender;
+mod witness;
 
 use std::future::Future;
 use std::io;
@@ -467,6 +468,9 @@ impl<R: Runtime> Network<R> {
         binds: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
+        if self.ends.from.is_witness() {
+            return Err(unreachable_rpc("a witness replica never campaigns"));
+        }
         let body = if binds {
             let allowance = self.log.detector().allowance();
             self.campaign_delay
@@ -624,7 +628,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
+        input: S,
         _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendItem<R>>, RPCError<Config<R>>>>
     where
@@ -633,6 +637,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         Box::pin(async move {
             // openraft would retry an absent member forever.
             self.until_hibernating(false).await;
+            let mut input = witness::prepare(self, input);
             let Some(request) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };

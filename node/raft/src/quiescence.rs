@@ -447,7 +447,7 @@ impl<R: Runtime> Replica<R> {
             .voter_ids()
             .collect();
         let leader = self.metrics().borrow_watched().vote.leader_id.voted_for;
-        voters.retain(|voter| *voter != leader);
+        voters.retain(|voter| *voter != leader && !ReplicaId(*voter).is_witness());
         let position = voters.iter().position(|voter| *voter == self.id().0);
         let is_preferred = position
             .is_some_and(|position| position as u64 == self.group().0 % voters.len() as u64);
@@ -534,6 +534,7 @@ impl<R: Runtime> Replica<R> {
     pub fn need_to_wake(&self, reason: WakeReason) -> Need {
         let may_campaign =
             || self.is_parked() && !self.is_broken() && self.is_settled_voter(self.id());
+        let may_campaign = || may_campaign() && !self.id().is_witness();
         if !self.is_quiet() || reason == WakeReason::Election && !may_campaign() {
             Need::Obsolete
         } else if reason == WakeReason::Purge || self.reaches_quorum() {

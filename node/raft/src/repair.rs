@@ -53,7 +53,7 @@ pub enum Repaired {
     Yes,
     /// Another voter may have an intact copy.
     No,
-    /// Every other voter has responded that it cannot read a damaged page either, or there is none.
+    /// No other voter can supply a damaged page, and the replica must not be given up for that.
     Lost,
 }
 
@@ -82,14 +82,17 @@ impl<'a, R: Runtime> Repairer<'a, R> {
         !keys.is_empty()
     }
 
-    /// Whether the group has another voter.
+    /// Whether the group has another voter with data.
     pub fn has_peers(&self) -> bool {
         !self.peers().is_empty()
     }
 
     fn peers(&self) -> Vec<ReplicaId> {
         let (own, voters) = (self.state.record().replica, self.state.voters());
-        voters.into_iter().filter(|it| *it != own).collect()
+        let others = voters
+            .into_iter()
+            .filter(|it| *it != own && !it.is_witness());
+        others.collect()
     }
 
     /// Repairs a chunk.
@@ -113,7 +116,11 @@ impl<'a, R: Runtime> Repairer<'a, R> {
             }
             self.state.log.runtime().sleep(PAUSE).await;
         }
-        result
+        // Beside a witness, this may be the only replica with the newest data. It must stay in service.
+        match self.state.voters().iter().any(|it| it.is_witness()) {
+            true => Repaired::Lost,
+            false => result,
+        }
     }
 
     /// The result as if `peer` were the only other voter.

@@ -576,6 +576,7 @@ impl<R: Runtime> Replica<R> {
                     }
                 }
             }
+            RaftCall::Transfer { to, .. } if ReplicaId(to).is_witness() => Err(Refused::NotYours),
             RaftCall::Transfer { from, to, last } => {
                 let request = TransferLeaderRequest::new(from, to, last);
                 crate::transfer::handle(&raft, request).await

@@ -10,6 +10,7 @@ use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, Lineage, StoreId};
 use polyfs_schema::level::Levels;
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::rollback::Ledger;
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
@@ -71,8 +72,8 @@ pub struct Store<R: Runtime> {
     pub levels: Levels,
     /// The budget for the queues of its node.
     pub memory: MemoryBudget,
-    /// Whether its node joins as one that holds only non-voting copies.
-    pub is_copy_only: bool,
+    /// What the node is started to hold.
+    pub role: NodeRole,
     /// The data directory.
     pub dir: Arc<R::Dir>,
     /// The recovered log.
@@ -300,7 +301,7 @@ impl<R: Runtime> Store<R> {
             identity,
             levels: Levels::BUILD,
             memory: MemoryBudget::default(),
-            is_copy_only: false,
+            role: NodeRole::Storage,
             watermark: log.writer.keep_watermark(&*dir),
             recovered,
             dir,

@@ -14,7 +14,11 @@ pub(crate) async fn respond<R: Runtime>(
     request: CompareRequest,
 ) -> Option<CompareResponse> {
     let CompareRequest::Replica { group, token, step } = request else {
-        let groups = groups.all().into_iter().map(|it| it.replica().group());
+        let full = groups
+            .all()
+            .into_iter()
+            .filter(|it| !it.replica().id().is_witness());
+        let groups = full.map(|it| it.replica().group());
         return Some(CompareResponse::Groups(groups.collect()));
     };
     let replica = groups.replica(group)?;

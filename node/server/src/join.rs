@@ -26,8 +26,9 @@ use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::store::Store;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
-use polyfs_schema::level::{Levels, UnknownLevel};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
@@ -90,6 +91,12 @@ pub enum JoinError {
     /// This node does not know the cluster's feature level.
     #[error(transparent)]
     Level(UnknownLevel),
+    /// The cluster is at this feature level, which has no witnesses.
+    #[error(
+        "--witness needs feature level {needed}, and the cluster is at level {0}: upgrade all nodes and mounts first, and until then start this node without the flag",
+        needed = Level::WITNESSES
+    )]
+    WitnessLevel(Level),
 }
 
 impl From<DecodeError> for JoinError {
@@ -116,15 +123,15 @@ struct Driver<R: Runtime> {
     dir: Arc<R::Dir>,
     identity: StoreIdentity,
     levels: Levels,
-    is_copy_only: bool,
+    role: NodeRole,
     config: JoinConfig,
     process: u128,
     machine: Join,
     waypoints: Vec<Arc<Client<R>>>,
     inbox: mpsc::UnboundedSender<Input>,
     inputs: mpsc::UnboundedReceiver<Input>,
-    /// Set if the cluster to join runs below level 10.
-    old_cluster: Arc<OnceLock<UnknownLevel>>,
+    /// Set if the cluster to join is too old for this node.
+    old_cluster: Arc<OnceLock<JoinError>>,
 }
 
 /// Joins or bootstraps a cluster, and logs what it waits for. Returns at once if the store is already a member.
@@ -156,7 +163,7 @@ pub async fn join<R: Runtime>(
         store: identity.store,
         boot: identity.boot,
         expect: config.expect,
-        join_only: config.join_only || store.is_copy_only,
+        join_only: config.join_only || store.role != NodeRole::Storage,
         record,
     };
     let (inbox, inputs) = mpsc::unbounded();
@@ -168,7 +175,7 @@ pub async fn join<R: Runtime>(
         dir,
         identity,
         levels: store.levels,
-        is_copy_only: store.is_copy_only,
+        role: store.role,
         config,
         process,
         inbox,
@@ -193,7 +200,7 @@ impl<R: Runtime> Joined<R> {
         let (tell, told) = oneshot::channel();
         let membership = MembershipCheck {
             node: node.clone(),
-            request: request(self.driver.joiner(), self.driver.is_copy_only),
+            request: request(self.driver.joiner(), self.driver.role),
         };
         let runtime = self.driver.runtime.clone();
         runtime.spawn(membership.watch(tell));
@@ -275,7 +282,7 @@ impl<R: Runtime> Driver<R> {
     async fn until_served(&mut self) -> Result<(ClusterId, NodeId, Vec<String>), JoinError> {
         loop {
             if let Some(old) = self.old_cluster.get() {
-                return Err(JoinError::Level(*old));
+                return Err(old.clone());
             }
             match self.next().await {
                 Output::Ask {
@@ -315,7 +322,7 @@ impl<R: Runtime> Driver<R> {
 
     fn join_via(&self, address: String, cluster: ClusterId) {
         let (runtime, inbox, joiner) = (self.runtime.clone(), self.inbox.clone(), self.joiner());
-        let request = request(joiner, self.is_copy_only);
+        let request = request(joiner, self.role);
         let (levels, old_cluster) = (self.levels, Arc::clone(&self.old_cluster));
         self.runtime.spawn(async move {
             let answer = join_at(&runtime, &address, cluster, request, levels, &old_cluster).await;
@@ -417,11 +424,24 @@ fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
 }
 
 /// The request by which a node joins, or reports a start.
-fn request(joiner: Joiner, is_copy_only: bool) -> MasterRequest {
-    match is_copy_only {
-        true => MasterRequest::JoinCopyOnly(joiner),
-        false => MasterRequest::Join(joiner),
+fn request(joiner: Joiner, role: NodeRole) -> MasterRequest {
+    match role {
+        NodeRole::Storage => MasterRequest::Join(joiner),
+        NodeRole::Witness => MasterRequest::JoinWitness(joiner),
+        NodeRole::CopyOnly => MasterRequest::JoinCopyOnly(joiner),
     }
+}
+
+/// Checks the master's response to [`MasterRequest::Status`] before a witness sends its request, which a master of release
+/// 0.4.0 cannot decode. `None` without a response.
+pub(crate) fn check_witness_level(reply: Option<MasterReply>) -> Option<Result<(), JoinError>> {
+    let MasterReply::Status(status) = reply? else {
+        return None;
+    };
+    Some(match status.level.current {
+        level if level < Level::WITNESSES => Err(JoinError::WitnessLevel(level)),
+        _ => Ok(()),
+    })
 }
 
 async fn join_at<R: Runtime>(
@@ -430,14 +450,14 @@ async fn join_at<R: Runtime>(
     cluster: ClusterId,
     request: MasterRequest,
     levels: Levels,
-    old_cluster: &OnceLock<UnknownLevel>,
+    old_cluster: &OnceLock<JoinError>,
 ) -> JoinAnswer {
     let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]).knowing(levels);
     let access = match Access::outside(runtime.clone(), finder).await {
         Ok(access) => access,
         Err(FindError::Level(unknown)) => {
             if matches!(unknown, UnknownLevel::Older(..)) {
-                old_cluster.get_or_init(|| unknown);
+                old_cluster.get_or_init(|| JoinError::Level(unknown));
             }
             return JoinAnswer::Refused(unknown.to_string());
         }
@@ -451,6 +471,15 @@ async fn join_at<R: Runtime>(
     };
     if access.cluster() != cluster {
         return JoinAnswer::Failed;
+    }
+    if matches!(request, MasterRequest::JoinWitness(_)) {
+        match check_witness_level(access.ask_master(MasterRequest::Status).await) {
+            Some(Ok(())) => {}
+            Some(Err(error)) => {
+                return JoinAnswer::Refused(old_cluster.get_or_init(|| error).to_string());
+            }
+            None => return JoinAnswer::Failed,
+        }
     }
     match access.ask_master(request).await {
         Some(MasterReply::Joined(node)) => JoinAnswer::Accepted { cluster, node },

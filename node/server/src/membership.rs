@@ -10,9 +10,10 @@
 use futures::channel::oneshot;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::identity;
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
-use crate::join::{CHECK_INTERVAL, JoinError};
+use crate::join::{CHECK_INTERVAL, JoinError, check_witness_level};
 use crate::node::Node;
 
 /// A node and its join request.
@@ -65,6 +66,13 @@ impl<R: Runtime> MembershipCheck<R> {
     /// Reports this start to the master. Returns the reason if the master refuses it.
     async fn announce(&self, is_announced: &mut bool) -> Option<JoinError> {
         self.connect_to_partners();
+        if matches!(self.request, MasterRequest::JoinWitness(_))
+            && self.node.links().gate().level() < Some(Level::WITNESSES)
+            && let Err(error) =
+                check_witness_level(self.node.ask_master(MasterRequest::Status).await)?
+        {
+            return Some(error);
+        }
         match self.node.ask_master(self.request.clone()).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
                 *is_announced = true;

@@ -324,7 +324,10 @@ impl<R: Runtime> Server<R> {
     /// copy of the store, which the master must refuse (P1). No node dials its own ID, so this node forwards the
     /// request.
     fn has_masters_id(&self, from: &Conn, request: &MasterRequest) -> bool {
-        let (MasterRequest::Join(joiner) | MasterRequest::JoinCopyOnly(joiner)) = request else {
+        let (MasterRequest::Join(joiner)
+        | MasterRequest::JoinCopyOnly(joiner)
+        | MasterRequest::JoinWitness(joiner)) = request
+        else {
             return false;
         };
         matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))

@@ -49,6 +49,7 @@ use polyfs_runtime_sim::{Image, Machine, SimRuntime, Survivors, Trace, World};
 use polyfs_schema::ids::{ClusterId, GroupId};
 use polyfs_schema::limits::REGION_REPLICAS_GOAL;
 use polyfs_schema::place::Ino;
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
 use tracing::subscriber::DefaultGuard;
@@ -155,8 +156,8 @@ struct Shared {
     splits_wanted: Arc<Mutex<bool>>,
     /// The `--tag` of the nodes that have one.
     tags: Arc<Mutex<SortedMap<usize, String>>>,
-    /// The nodes that start with `--copy-only`.
-    copy_only: Arc<Mutex<BTreeSet<usize>>>,
+    /// The roles that the nodes start with, where they differ from the plan.
+    roles: Arc<Mutex<SortedMap<usize, NodeRole>>>,
     /// Each node's pending commands.
     orders: Arc<Mutex<SortedMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,

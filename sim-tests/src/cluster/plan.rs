@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use polyfs_model::generate::Mix;
 use polyfs_runtime_sim::{LinkSettings, World};
+use polyfs_schema::placement::NodeRole;
 
 use super::faults::{ELASTIC, FAULTS, Fault};
 
@@ -18,6 +19,8 @@ const MIX_MIN: usize = 3;
 pub struct Plan {
     /// Nodes.
     pub nodes: usize,
+    /// The last node is a witness.
+    pub has_witness: bool,
     /// Waypoints.
     pub waypoints: usize,
     /// Failure domains that the nodes are spread over; 0: each node is one.
@@ -62,6 +65,7 @@ impl Plan {
     pub fn of(fault: Fault) -> Self {
         Self {
             nodes: 3,
+            has_witness: false,
             waypoints: 1,
             zones: 0,
             by_address: true,
@@ -89,6 +93,7 @@ impl Plan {
         let mount_inside = (below(3) == 0).then(|| below(nodes as u64));
         let plan = Self {
             nodes,
+            has_witness: false,
             waypoints: [1, 1, 2, 3][below(4)],
             zones: [0, 0, 2, 3][below(4)],
             by_address: below(2) == 0,
@@ -182,6 +187,14 @@ impl Plan {
     /// The names of the waypoints' machines.
     pub(super) fn waypoint_names(&self) -> impl Iterator<Item = String> {
         (0..self.waypoints).map(|number| format!("way{number}"))
+    }
+
+    /// The role of a node.
+    pub(super) const fn role(&self, number: usize) -> NodeRole {
+        match self.has_witness && number + 1 == self.nodes {
+            true => NodeRole::Witness,
+            false => NodeRole::Storage,
+        }
     }
 
     /// The failure domain of a node, as its operator writes it.

@@ -27,6 +27,7 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_server::bootstrap::{self, Bootstrap};
@@ -143,8 +144,9 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
                 .came_up(number, node, started, remembers, &shared.seen),
         )
     };
-    let is_copy_only = shared.copy_only.lock().contains(&number);
-    let came_up = come_up(&runtime, &plan, (number, address), is_copy_only, watched).await;
+    let role = shared.roles.lock().get(&number).copied();
+    let role = role.unwrap_or(plan.role(number));
+    let came_up = come_up(&runtime, &plan, (number, address), role, watched).await;
     let (node, broken, look) = match came_up {
         Ok(up) => up,
         // The power failed while it started: this task is about to end.
@@ -179,7 +181,7 @@ pub(super) async fn copy(runtime: SimRuntime, plan: Arc<Plan>, name: String, of:
         &runtime,
         &plan,
         (of, format!("{name}:7000")),
-        false,
+        plan.role(of),
         |_, _| (),
     )
     .await;
@@ -201,13 +203,13 @@ async fn come_up<T>(
     runtime: &SimRuntime,
     plan: &Plan,
     (number, address): (usize, String),
-    is_copy_only: bool,
+    role: NodeRole,
     watched: impl FnOnce(&Node<SimRuntime>, Instant) -> T,
 ) -> Result<(Node<SimRuntime>, StopSignal, T), AnyError> {
     let listener = runtime.net().listen("0.0.0.0:7000").await?;
     let started = runtime.now().mono;
     let mut store = Store::open(runtime, Arc::new(runtime.dir()), config(plan)).await?;
-    store.is_copy_only = is_copy_only;
+    store.role = role;
     let process = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
     let expect = if plan.expects_all { plan.nodes } else { 1 };
     let config = JoinConfig {

@@ -9,6 +9,7 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_raft::store::StoreConfig;
 use polyfs_runtime_sim::{Image, Machine, SimRuntime, World};
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
 
@@ -129,11 +130,9 @@ impl Testbed {
         self.cluster.shared.tags.lock().insert(node, tag.into());
     }
 
-    /// Sets whether a node has `--copy-only` from its next start on.
-    pub fn set_copy_only(&self, node: usize, is_copy_only: bool) {
-        let mut nodes = self.cluster.shared.copy_only.lock();
-        nodes.remove(&node);
-        nodes.extend(is_copy_only.then_some(node));
+    /// Sets a node's role from its next start on.
+    pub fn set_role(&self, node: usize, role: NodeRole) {
+        self.cluster.shared.roles.lock().insert(node, role);
     }
 
     /// The nodes that have a tag.

@@ -2,7 +2,7 @@
 //!
 //! [`support`] has their fixtures: machines, three nodes with hand-made groups, and clusters that bootstrap and grow.
 
-mod support;
+pub(crate) mod support;
 
 mod aging;
 mod bursts;

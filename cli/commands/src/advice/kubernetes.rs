@@ -63,6 +63,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             maintain("stop"),
         ),
         Remedy::ReadLogs(advice) => ((*advice).into(), logs("host")),
+        Remedy::MakeWitness => (super::LARGER_DISK.into(), "kubectl label --overwrite node NODE polyfs/role=witness".into()),
         Remedy::SetZone(lead) => (
             format!("{lead} Label each Kubernetes node, and restart the agents:"),
             format!("kubectl label --overwrite node NODE topology.kubernetes.io/zone=NAME && {kubectl} rollout restart ds/polyfs-agent"),

@@ -49,6 +49,10 @@ fn with_units(remedy: &Remedy, advice: &str) -> Option<(String, &'static str)> {
             "The flags belong in POLYFS_OPTIONS in /etc/polyfs/node.env.",
             RESTART,
         ),
+        Remedy::MakeWitness => (
+            "For a witness, add --witness to POLYFS_OPTIONS in /etc/polyfs/node.env.",
+            RESTART,
+        ),
         Remedy::SetZone(_) => (
             "Add --zone=NAME to POLYFS_OPTIONS in /etc/polyfs/node.env.",
             RESTART,

@@ -11,7 +11,7 @@ use polyfs_command_line::docker_options::{Agent, DockerCommand, Uninstall};
 use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_docker::{agent, plugin, uninstall};
-use polyfs_schema::host::{HostReply, HostRequest};
+use polyfs_schema::host::{HostReply, HostRequest, Installation};
 use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::disk_key::AgentKey;
 use polyfs_supervisor::local_host::LocalHost;
@@ -102,11 +102,20 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     let (reporter, report) = host.report()?;
     let access = connect(host).await?;
     output::print(&access.cluster().to_string())?;
-    match polyfs_access::hosts::request(&access, HostRequest::Report(reporter, report)).await {
+    let request = HostRequest::Report(reporter, report.clone());
+    match polyfs_access::hosts::request(&access, request).await {
         Some(HostReply::TooLarge) => bail!("the report is too large for the master to keep"),
-        Some(_) => Ok(()),
+        Some(_) => {}
         None => bail!("cannot reach the master"),
     }
+    // The next report repeats a failed request.
+    if matches!(report.installation, Installation::Swarm { .. })
+        && let Some(HostReply::Hosts(all)) =
+            polyfs_access::hosts::request(&access, HostRequest::List).await
+    {
+        agent::save_role_label(host.dir(), &report, &all)?;
+    }
+    Ok(())
 }
 
 fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {

@@ -125,7 +125,7 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         ReplicasSetAside { node, .. } => finding.node(*node).on(facts.hosts.installation(*node)),
         DiskStalled { node, .. } | DiskFull { node, .. } | DiskSlow { node, .. } | NetworkSlow { node, .. } | LinkSlow { node, .. }
         | ProcessorSlow { node, .. } | RolledBack { node, .. } | ReplicasDiverged { node } | NodeLagging { node, .. }
-        | NodeReplaced { node, .. } | SoleVoter { node, .. } | DrainRewritesBlocks { node, .. } => finding.node(*node),
+        | NodeReplaced { node, .. } | SoleVoter { node, .. } | SoleCopy { node, .. } | SmallDisk { node, .. } | DrainRewritesBlocks { node, .. } => finding.node(*node),
         SoleReplicaUnavailable { volumes, .. } | VolumesUnavailable { volumes } | DataUnreadable { volumes, .. } => finding.volume(only(volumes)),
         TooFewTagged { tag, .. } => finding.detail(&tag.0),
         SealingOverridden { volume } => finding.volume(&volume.0),
@@ -231,6 +231,8 @@ fn redundancy(facts: &Facts, reason: &HealthReason) -> Option<Explanation> {
         NodeReplaced { successor, node } => (format!("node {} started with an empty data directory at the address of {node}, and replaces it", name(successor)), fixed("If the old disk is gone, remove the old node.", &format!("polyfs node remove {node}"))),
         VolumesUnderReplicated { .. } | WrongDisks { .. } => (reason.to_string(), wait),
         CopiesBehind { volumes, nodes } => (format!("the copies of {volumes} on {} are missing or not current", names(nodes)), wait),
+        SoleCopy { node, witness, .. } => (format!("new data is only on the disk of node {0}: keep {0} and the witness {1} running until the other storage node has caught up", name(node), name(witness)), repair),
+        RolesChanging { nodes } => (format!("the replicas on {} do not match the use of --witness there yet", names(nodes)), watch("Keep all nodes running. If this lasts, start the missing nodes, free space, or add a storage node.")),
         CopyOnlyVoters { nodes } => (format!("files depend on {} despite --copy-only, until other nodes take the votes", names(nodes)), Remedy::AddNode("Keep those nodes running. If their votes do not move, add a node.")),
         _ => return None,
     })
@@ -260,6 +262,7 @@ fn placement(facts: &Facts, reason: &HealthReason) -> Explanation {
         NetworkSlow { millis, node, .. } => (format!("messages are up to {millis} ms late on the links of node {}", name(node)), check_link),
         LinkSlow { millis, peer, node, .. } => (format!("messages are up to {millis} ms late between node {} and node {}", name(peer), name(node)), check_link),
         ProcessorSlow { millis, node, .. } => (format!("timers fire {millis} ms late on node {}", name(node)), fixed("Look for busy processes and swapping on that machine, and for a CPU limit on the node.", "vmstat 1 5")),
+        SmallDisk { node, mebibytes, others, .. } => (format!("node {} has a capacity of only {}, which limits the space of the cluster; the other disks could hold {}", name(node), bytes(mebibytes.saturating_mul(1 << 20)), bytes(others.saturating_mul(1 << 20))), Remedy::MakeWitness),
         OftenAway { nodes } => (format!("new replicas avoid {}, after frequent absences in the last week", names(nodes)), fixed("Keep those machines running. To see the absences:", "polyfs events")),
         OldMounts { .. } => (reason.to_string(), Remedy::UpgradeMounts),
         _ => (reason.to_string(), fixed("Look for the cause in the master's recent actions.", "polyfs events")),

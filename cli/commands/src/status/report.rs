@@ -204,6 +204,7 @@ struct NodeRow {
     zone: String,
     tags: Option<Tags>,
     copy_only: Option<bool>,
+    witness: Option<bool>,
     encrypted: Option<bool>,
     state: &'static str,
     version: String,
@@ -228,6 +229,7 @@ impl NodeRow {
                 encrypted: tags.as_ref().map(|it| it.contains(ENCRYPTED)),
                 tags,
                 copy_only: id.and_then(|id| facts.placement.is_copy_only(id)),
+                witness: id.and_then(|id| facts.placement.is_witness(id)),
                 shards: id.and_then(|id| facts.blocks.shards_on(id)),
                 ..Self::default()
             }

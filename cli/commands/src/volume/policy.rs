@@ -126,22 +126,24 @@ impl PlacementRow {
     }
 }
 
-/// The master's view of tags and pools, and its list of copy-only nodes, unless it is unreachable.
+/// The master's view of tags and pools, and its lists of copy-only nodes and of witnesses, unless it is unreachable.
 #[derive(Default)]
 pub(crate) struct Placement(
     pub(crate) Option<PlacementStatus>,
     pub(crate) Option<Vec<NodeId>>,
+    Option<Vec<NodeId>>,
 );
 
 impl Placement {
     pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            ClusterView::Cluster(_) => {
-                let (placed, copy_only) = tokio::join!(
+            ClusterView::Cluster(status) => {
+                let (placed, copy_only, witnesses) = tokio::join!(
                     placement::status(access),
-                    placement::copy_only_nodes(access)
+                    placement::copy_only_nodes(access),
+                    placement::witnesses(access, status.level.current)
                 );
-                Self(placed, copy_only)
+                Self(placed, copy_only, witnesses)
             }
             ClusterView::Headless(_) => Self::default(),
         }
@@ -150,11 +152,15 @@ impl Placement {
     /// The row of one volume, if it reads from a pool.
     pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
         id.follows_a_pool().then_some(())?;
-        Self(placement::status(access).await, None).row(id)
+        Self(placement::status(access).await, None, None).row(id)
     }
 
     pub(crate) fn is_copy_only(&self, node: NodeId) -> Option<bool> {
         Some(self.1.as_ref()?.contains(&node))
+    }
+
+    pub(crate) fn is_witness(&self, node: NodeId) -> Option<bool> {
+        Some(self.2.as_ref()?.contains(&node))
     }
 
     pub(crate) fn has_tags(&self) -> bool {

@@ -225,7 +225,10 @@ impl<R: Runtime> Attempt<'_, R> {
         let newest = newest.ok_or(Failure::NoReplica)?;
         let members = newest.membership.membership().clone();
         replicas.retain(|_, record| members.get_node(&record.replica.0).is_some());
-        let (found, wanted) = (replicas.len(), members.nodes().count().max(1));
+        let full = members
+            .nodes()
+            .filter(|(id, ())| !ReplicaId(**id).is_witness());
+        let (found, wanted) = (replicas.len(), full.count().max(1));
         let mut failure = (found < wanted).then_some(Failure::MissingReplicas { found, wanted });
         if found > 1 {
             let index = self.common_index(&replicas).await?;

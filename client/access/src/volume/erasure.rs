@@ -23,6 +23,12 @@ pub enum ErasureError {
         "erasure coding needs at least {min} nodes, and this cluster has {0} that are neither dead nor draining; add nodes first", min = NODES_MIN
     )]
     TooFewNodes(usize),
+    /// Holds the number of storage nodes.
+    #[error(
+        "erasure coding needs at least {min} storage nodes, and this cluster has {0}: a witness holds no file data; add storage nodes first",
+        min = NODES_MIN
+    )]
+    TooFewBesideWitness(usize),
     /// The volume is missing or has changed, or the cluster is unavailable.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -62,12 +68,17 @@ pub async fn check_cluster<R: Runtime>(access: &Access<R>) -> Result<(), Erasure
     };
     let copy_only = crate::placement::copy_only_nodes(access).await;
     let copy_only = copy_only.ok_or(VolumeError::Unavailable)?;
+    let witnesses = crate::placement::witnesses(access, status.level.current).await;
+    let witnesses = witnesses.ok_or(VolumeError::Unavailable)?;
     let usable = status
         .nodes
         .iter()
-        .filter(|it| !copy_only.contains(&it.id))
+        .filter(|it| !copy_only.contains(&it.id) && !witnesses.contains(&it.id))
         .filter(|it| !matches!(it.state, NodeState::Dead | NodeState::Draining));
     match usable.count() {
+        count @ ..NODES_MIN if !witnesses.is_empty() => {
+            Err(ErasureError::TooFewBesideWitness(count))
+        }
         count @ ..NODES_MIN => Err(ErasureError::TooFewNodes(count)),
         _ => Ok(()),
     }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::missing_agents::MissingAgents;
+use super::role_labels;
 use crate::control::{self, Request};
 use crate::declared::SWARM_CHECK;
 use crate::engine::Docker;
@@ -129,7 +130,12 @@ impl HostReporter {
                 _ => None,
             };
             // This fails while the swarm has no leader, which must not hide the host's own problems.
-            let missing = timeout(TIMEOUT, self.missing_agents.survey(&self.docker, service));
+            let missing = timeout(TIMEOUT, async {
+                report
+                    .problems
+                    .extend(role_labels::notes(&self.docker).await?);
+                self.missing_agents.survey(&self.docker, service).await
+            });
             let missing = missing.await.context("timed out").flatten();
             self.checks.record(SWARM_CHECK, &missing);
             report.missing_agents = missing.ok();

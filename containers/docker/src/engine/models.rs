@@ -165,6 +165,7 @@ pub(crate) struct NodeDescription {
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct NodeSpec {
     pub(crate) availability: String,
+    pub(crate) labels: Strings,
 }
 
 /// That of a node, a task or a service's update.

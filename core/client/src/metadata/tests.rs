@@ -373,6 +373,7 @@ impl Mount {
                         | MasterRequest::Task(_)
                         | MasterRequest::Join(_)
                         | MasterRequest::JoinCopyOnly(_)
+                        | MasterRequest::JoinWitness(_)
                         | MasterRequest::OpenWriter(_)
                         | MasterRequest::RenewWithSettings { .. }
                         | MasterRequest::SetPatient { .. }

@@ -74,7 +74,8 @@ impl LocalReplicas {
                 .refusing
                 .get(&line.group)
                 .is_some_and(|it| now < it.until && position >= it.from);
-        let nodes = line.replicas.iter().map(|it| it.node);
+        let full = line.replicas.iter().filter(|it| !it.replica.is_witness());
+        let nodes = full.map(|it| it.node);
         nodes.filter(move |node| !is_refused && self.unresponsive_until.get(node) <= Some(&now))
     }
 

@@ -171,7 +171,10 @@ impl Survey<'_> {
     /// The risk if fewer nodes than the setting `replicas` would remain.
     fn too_few_without(&self, node: NodeId) -> Option<RefusalReason> {
         let others = self.nodes.iter().filter(|info| info.id != node);
-        let others = others.filter(|info| info.is_usable).count();
+        let usable = others.filter(|info| info.is_usable);
+        let (witnesses, storage): (Vec<_>, Vec<_>) = usable.partition(|info| info.is_witness);
+        // One witness stands in for a third storage node, and for no other.
+        let others = storage.len() + usize::from(storage.len() <= 2 && !witnesses.is_empty());
         let replicas = self.settings.replicas;
         (others < replicas).then_some(match others {
             ..3 => RefusalReason::NoRedundancy {
@@ -249,6 +252,11 @@ impl GroupSurvey<'_> {
             .leader
             .map_or(voters().count(), |leader| leader.voter_count());
         let others = voters().filter(|held| held.node != node && held.serves());
-        voters().any(|held| held.node == node) && others.count() * 2 <= all
+        // A storage replica and a witness are no quorum while the witness is ahead. Without a leader, it may be.
+        let may_be_sole_copy = voters().any(|held| held.replica.is_witness() && held.node != node)
+            && self
+                .leader
+                .is_none_or(|leader| leader.node == node && voters().any(|held| held.is_outrun));
+        voters().any(|held| held.node == node) && (others.count() * 2 <= all || may_be_sole_copy)
     }
 }

@@ -56,6 +56,7 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.place_lacking();
             self.begin_moves();
             self.place_copies();
+            self.replace_misfits();
         }
         self.request_splits();
         // These come last: they raise a group's version, which invalidates the decisions made on the current one.

@@ -24,6 +24,7 @@ use super::volume_health::VolumeHealth;
 use super::{ALIVE_WITHIN, Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::domains::indispensable;
 use crate::entry::Role;
+use crate::goals::Goal;
 
 /// The parts of the status that come from one survey.
 pub(crate) struct Overview {
@@ -283,7 +284,11 @@ impl Survey<'_> {
             let tier = info.goal.pool.map_or(0, |_| info.goal.tier);
             if indispensable(self.voter_domains(info).map(|it| it.machine)).is_some() {
                 tally.crowded += 1;
-            } else if self.tiers[tier].topology.survives_any_zone(all) {
+            } else if self
+                .tier(Goal { tier, ..info.goal })
+                .topology
+                .survives_any_zone(all)
+            {
                 tally.zone_bound += usize::from(self.indispensable_zone(info).is_some());
             }
             let (should, is_growing) =
@@ -349,9 +354,13 @@ impl Survey<'_> {
         }
         let copy_only_voters = self.copy_only_voters();
         let missed = self.missed_nodes(&copy_only_voters);
-        let (all_reachable, misplaced) = (missed.is_empty(), copy_only_voters.len());
-        reasons.extend(missed);
-        if misplaced > 0 {
+        let of_witnesses = self.witness_reasons();
+        let (all_reachable, misplaced) = (
+            missed.is_empty(),
+            copy_only_voters.len() + of_witnesses.len(),
+        );
+        reasons.extend(missed.into_iter().chain(of_witnesses));
+        if !copy_only_voters.is_empty() {
             let nodes = abridged(copy_only_voters.into_iter().collect());
             reasons.push(HealthReason::CopyOnlyVoters { nodes });
         }

@@ -115,7 +115,7 @@ impl Lag {
             Some(target) => target.is_late || target.is_missed(survey.now, held),
             None => has_unknown_lag(survey, held),
         };
-        is_late || held.received_bytes() > 0 && !held.is_caught_up
+        is_late || held.is_outrun || held.received_bytes() > 0 && !held.is_caught_up
     }
 
     /// Whether a replica is known to keep up. That takes more evidence than not lagging does.
@@ -157,7 +157,7 @@ pub(super) fn reasons(survey: &Survey<'_>) -> Vec<HealthReason> {
         {
             let (count, bytes, rate) = nodes.entry(held.node).or_default();
             *count += 1;
-            *bytes += info.bytes().saturating_sub(held.received_bytes());
+            *bytes += info.bytes_left(held);
             *rate += survey.receive_rate(held).unwrap_or(0);
         }
     }

@@ -82,7 +82,10 @@ impl Survey<'_> {
     }
 
     fn may_lead(&self, replica: &ReplicaSurvey<'_>) -> bool {
-        replica.stays && replica.fault.is_none() && !self.nodes[replica.site].is_stalled()
+        replica.stays
+            && !replica.replica.is_witness()
+            && replica.fault.is_none()
+            && !self.nodes[replica.site].is_stalled()
     }
 
     /// The target of a transfer that is too recent to show in heartbeats.
@@ -129,6 +132,8 @@ fn urgent_cause(
         Some(Cause::LeaderSuspect)
     } else if from.fitness() == Fitness::Stalled && is_target_fit {
         Some(Cause::LeaderStalled)
+    } else if from.is_witness && !survey.nodes[to].is_witness && is_target_fit && may_escape {
+        Some(Cause::LeaderWitness)
     } else if from.fitness() == Fitness::Slow && is_target_fit && may_escape {
         Some(slowness_cause(from.condition.map(|it| it.resource)))
     } else {
@@ -173,6 +178,7 @@ impl Plan<'_, '_> {
                 uplinks.should_avoid(target.node, fastest)
                     || fitness(target.site) > Fitness::Healthy
                     || needs_ssd && !is_ssd(target.site)
+                    || survey.nodes[target.site].is_witness
             };
             let targets = self.transfer_targets(info).filter(is_fit);
             let rank = |target: &&ReplicaSurvey<'_>| {

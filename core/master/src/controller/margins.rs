@@ -15,7 +15,7 @@ use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::space::SpareSpace;
 
-use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_replica_count};
+use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
 use super::{Controller, Liveness, Output, free_space};
 use crate::domains::Domains;
 use crate::entry::{Entry, Role};
@@ -44,13 +44,13 @@ impl CapacityRatios {
 
 impl Controller {
     /// The last vitals of the nodes with the tag that may get replicas. A restart does not change which nodes these are.
-    fn usable_vitals(
+    pub(super) fn usable_vitals(
         &self,
         now: Instant,
         state: &MasterState,
         tag: Option<&str>,
     ) -> Vec<(NodeId, Option<&Vitals>)> {
-        let nodes = state.enrolled_nodes(tag);
+        let nodes = state.storage_nodes(tag);
         let usable = nodes.filter(|node| self.liveness(now, *node) != Liveness::Dead);
         Vec::from_iter(usable.map(|node| (node, self.vitals.get(&node))))
     }
@@ -97,7 +97,10 @@ impl Controller {
         let regions = state.groups.values().filter(
             |group| matches!(group.region, Some((Space::Data, places)) if places.pool() == pool),
         );
-        let replicas = regions.flat_map(|group| group.replicas.values());
+        let replicas = regions.flat_map(|group| &group.replicas);
+        let replicas = replicas
+            .filter(|(id, _)| !id.is_witness())
+            .map(|(_, it)| it);
         let voters = SortedSet::from_iter(
             replicas
                 .filter(|it| it.role == Role::Voter)
@@ -117,8 +120,9 @@ impl Controller {
             // While no node has the tag, the data stays where it is.
             0 => node_bytes,
             count => {
-                let copies = target_replica_count(wanted, count);
-                free_space::replicated_bytes(&nodes, &self.domains(state), copies)
+                let domains = self.domains(state);
+                let copies = free_space::copies(state, &domains, wanted, count);
+                free_space::replicated_bytes(&nodes, &domains, copies)
             }
         };
         Some(SpareSpace {
@@ -150,7 +154,7 @@ impl Drops {
             _ => 0,
         }));
         for info in groups {
-            let ratios = &survey.tiers[info.goal.tier].ratios;
+            let ratios = &survey.tier(info.goal).ratios;
             // A copy-only node has nothing else to store.
             let yields = |held: &&ReplicaSurvey<'_>| {
                 let has_grown = excess[held.site] > 0 && info.bytes() > 0;

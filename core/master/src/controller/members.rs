@@ -43,7 +43,7 @@ impl Plan<'_, '_> {
             return false;
         }
         let wanted = self.wanted_voters(info, leader);
-        if wanted != voters {
+        if wanted != voters && info.may_get_voters(&wanted) {
             self.change_voters(info, leader, wanted);
             return true;
         }
@@ -56,12 +56,9 @@ impl Plan<'_, '_> {
 
     /// Whether a replica has been faulty for too long to recover, or was discarded.
     fn is_lost(&self, info: &GroupSurvey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+        let shortages = &self.survey.controller.shortages;
         let is_discarded = held.fault == Some(ReplicaFault::Missing)
-            && self
-                .survey
-                .controller
-                .shortages
-                .was_discarded(info.id, held);
+            && (held.is_misfit || shortages.was_discarded(info.id, held));
         (self.survey.fault_age(held) >= LOST_AFTER || is_discarded)
             && !planted!("lost_replica_kept")
     }
@@ -146,7 +143,10 @@ impl Plan<'_, '_> {
             // group would be lost.
             let may_end = target_voters == 1 && may_be_replaced(info, leader, held);
             // An unreachable voter may keep its vote, but no unreachable or lagging replica gets one.
-            held.stays && (held.votes() || is_healthy(held)) && !may_end
+            held.stays
+                && (held.votes() || is_healthy(held))
+                && !may_end
+                && (target_voters == 3 || !held.replica.is_witness())
         };
         let mut fit: Vec<&ReplicaSurvey<'_>> = info.replicas.iter().filter(is_fit).collect();
         let domain = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].domain;
@@ -179,9 +179,9 @@ impl Plan<'_, '_> {
         }
         // Placement separates new replicas, but copies arrive in any order.
         let arrived = chosen.iter().chain(&fit).filter(|held| is_healthy(held));
-        let awaits_copies = arrived.count() < self.survey.tiers[info.goal.tier].usable;
+        let awaits_copies = arrived.count() < self.survey.tier(info.goal).usable;
         if info.goal.is_everywhere && awaits_copies && (3..target_voters).contains(&current.len()) {
-            let tier = &self.survey.tiers[info.goal.tier].topology;
+            let tier = &self.survey.tier(info.goal).topology;
             let own = Topology::new(chosen.iter().map(|held| domain(held)));
             if tier.separates(target_voters)
                 && (!own.separates(target_voters) || own.is_narrower_than(tier))
@@ -327,13 +327,13 @@ impl Plan<'_, '_> {
 }
 
 impl<'a> GroupSurvey<'a> {
-    /// The followers that can take over at once: live voters that have caught up.
+    /// The followers that can take over at once: live voters that have caught up, except witness replicas.
     pub(super) fn caught_up_followers(&self) -> impl Iterator<Item = &ReplicaSurvey<'a>> {
         let leader = self.leader.map(|leader| leader.replica);
         let followers = self
             .replicas
             .iter()
-            .filter(move |held| Some(held.replica) != leader);
+            .filter(move |held| Some(held.replica) != leader && !held.replica.is_witness());
         followers.filter(|held| held.votes() && held.is_caught_up && held.is_alive())
     }
 

@@ -15,6 +15,7 @@ use super::locality::Home;
 use super::shortages::REBUILD_MARGIN_PART;
 use super::survey::{GroupSurvey, NodeSurvey, ReplicaSurvey, Survey};
 use crate::entry::{Entry, Why};
+use crate::goals::Members;
 use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, Tier, scatter_width_max};
 use crate::status::{MOVES_SHOWN_MAX, MoveLine, Vitals};
 
@@ -42,6 +43,7 @@ impl NodeSurvey<'_> {
             is_awaited: self.is_usable && !self.is_alive() && silence < AWAITED_FOR,
             is_doubtful: is_suspect || self.is_stalled(),
             is_ssd: self.is_ssd,
+            is_witness: self.is_witness,
             is_often_away: self.is_often_away,
             ..NodeInfo::default()
         }
@@ -79,7 +81,7 @@ impl Survey<'_> {
                 site.has_bound_data |= info.goal.tier > 0 || info.goal.is_everywhere;
                 site.unweighed += usize::from(held.stays && !info.is_size_known());
                 if let Some(leader) = info.leader.filter(|_| held.is_catching_up()) {
-                    let remaining = info.bytes().saturating_sub(held.received_bytes());
+                    let remaining = info.bytes_left(held);
                     site.spare_bytes = site.spare_bytes.saturating_sub(remaining);
                     // A replica that a full node cannot receive does not count against the limits on moves.
                     let moving = usize::from(!site.is_full);
@@ -109,7 +111,8 @@ impl Survey<'_> {
                 pool: (info.goal.pool)
                     .filter(|_| self.goals.gathers_pools && !info.goal.is_everywhere),
                 is_size_known: info.is_size_known(),
-                tier: info.goal.tier,
+                tier: self.tier_index(info.goal),
+                is_data: info.goal.members != Members::Any,
                 prefers_ssd: info.goal.prefers_ssd,
                 is_young: is_young && info.goal.pool.is_none(),
                 is_movable: info.is_settled()
@@ -150,7 +153,7 @@ impl Survey<'_> {
     fn move_line(&self, info: &GroupSurvey<'_>, held: &ReplicaSurvey<'_>) -> MoveLine {
         let bytes_left = match held.is_caught_up {
             true => 0,
-            false => info.bytes().saturating_sub(held.received_bytes()),
+            false => info.bytes_left(held),
         };
         let rate = self.receive_rate(held).unwrap_or(self.settings.move_rate);
         let (why, from) = info.why();

@@ -71,7 +71,7 @@ impl Controller {
     pub fn policy_warnings(&self, state: &MasterState, policy: &Policy) -> Vec<RefusalReason> {
         let (domains, tag) = (self.domains(state), policy.disks.as_deref());
         let count_machines = |tag| {
-            let nodes = state.enrolled_nodes(tag);
+            let nodes = state.storage_nodes(tag);
             SortedSet::from_iter(nodes.map(|it| domains.physical_machine(it))).len()
         };
         let (machines, copies) = (
@@ -119,7 +119,7 @@ impl Controller {
                 layout.first_holders(&sites, sites.len(), None);
             }
         }
-        let suitable = state.enrolled_nodes(policy.disks.as_deref());
+        let suitable = state.storage_nodes(policy.disks.as_deref());
         let mut sites = Vec::from_iter(suitable.filter_map(|node| survey.site(node)));
         // A volume that must depend on a node or a zone depends on that of the master, so that another may still fail.
         if let Some(site) = survey.sole_voter_site().filter(|it| sites.contains(it))
@@ -129,7 +129,11 @@ impl Controller {
             sites = Vec::from([site]);
         }
         let zone = survey.indispensable_zone(&survey.groups[0]);
-        let sites = layout.first_holders(&sites, voters, zone.filter(|_| voters > 1));
+        let mut sites = layout.first_holders(&sites, voters, zone.filter(|_| voters > 1));
+        // An even number of copies has a witness as the third voter.
+        let witnesses = (0..nodes.len())
+            .filter(|site| voters == 2 && nodes[*site].is_witness && nodes[*site].is_enrolled);
+        sites.extend(witnesses.min_by_key(|site| !nodes[*site].is_alive()));
         let usable = sites.iter().filter(|site| layout.has_space(**site, 1));
         let (needed, found) = (voters / 2 + 1, usable.count());
         match found >= needed {
@@ -140,5 +144,5 @@ impl Controller {
 }
 
 fn topology(state: &MasterState, domains: &Domains, tag: Option<&str>) -> Topology {
-    Topology::new(state.enrolled_nodes(tag).map(|it| domains.of(it)))
+    Topology::new(state.storage_nodes(tag).map(|it| domains.of(it)))
 }

@@ -29,9 +29,13 @@ struct Nodes<'a> {
 
 impl Nodes<'_> {
     fn redundancy(&self, replicas: usize, is_everywhere: bool, tag: Option<&str>) -> Redundancy {
-        let nodes = self.state.enrolled_nodes(tag);
+        let nodes = self.state.storage_nodes(tag);
         let topology = Topology::new(nodes.map(|it| self.domains.of(it)));
-        let members = self.state.nodes.iter().filter(|(_, it)| !it.draining);
+        let members = self
+            .state
+            .nodes
+            .iter()
+            .filter(|(id, it)| !it.draining && !self.state.is_witness(**id));
         let copies = members
             .map(|(id, _)| *id)
             .filter(|id| is_everywhere && self.state.has_tag(*id, tag));

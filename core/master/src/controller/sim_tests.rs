@@ -29,6 +29,7 @@ mod small_pools;
 mod space;
 mod truth;
 mod voters;
+mod witnesses;
 mod world;
 
 use std::format;

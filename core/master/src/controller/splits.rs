@@ -236,7 +236,10 @@ impl Plan<'_, '_> {
                 None => held.role == Role::Voter,
             };
             let is_missing = held.fault == Some(ReplicaFault::Missing);
-            if is_member && is_missing && self.survey.fault_age(held) >= MISSING_CHILD_AFTER {
+            // A witness replica gets a split as a blank entry, so this is how its children begin.
+            let is_due =
+                held.replica.is_witness() || self.survey.fault_age(held) >= MISSING_CHILD_AFTER;
+            if is_member && is_missing && is_due {
                 let (group, replica) = (info.id, held.replica);
                 self.direct(
                     held.node,

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::domains::{Domain, Topology, indispensable};
 use crate::entry::Role;
-use crate::goals::{Goal, Goals, MachineCounts, is_pooled};
+use crate::goals::{Goal, Goals, MachineCounts, Members, is_pooled};
 use crate::settings::Settings;
 use crate::state::{Group, MasterState, Move};
 
@@ -62,6 +62,8 @@ pub(super) struct TierSurvey {
     pub(super) usable: usize,
     /// How many of those are alive.
     present: usize,
+    /// For [`Members::Storage`]: the machines of those that are not draining, dead or alive.
+    pub(super) enrolled_machines: usize,
     /// That of the usable ones.
     pub(super) topology: Topology,
     pub(super) ratios: CapacityRatios,
@@ -71,10 +73,13 @@ impl TierSurvey {
     fn new(
         state: &MasterState,
         nodes: &[NodeSurvey<'_>],
-        tag: Option<&str>,
+        (tag, members): (Option<&str>, Members),
         ratios: CapacityRatios,
     ) -> Self {
-        let is_member = |site: &usize| state.has_tag(nodes[*site].id, tag);
+        let is_member = |site: &usize| match (members, nodes[*site].is_witness) {
+            (Members::Any, _) | (_, false) => state.has_tag(nodes[*site].id, tag),
+            (_, true) => members == Members::Witnessed,
+        };
         let sites = Vec::from_iter((0..nodes.len()).filter(is_member));
         let usable = sites
             .iter()
@@ -85,7 +90,10 @@ impl TierSurvey {
             usable.clone().count(),
             usable.filter(|node| node.is_alive()).count(),
         );
+        let enrolled = sites.iter().map(|site| &nodes[*site]);
+        let enrolled = enrolled.filter(|node| members == Members::Storage && node.is_enrolled);
         Self {
+            enrolled_machines: Topology::new(enrolled.map(|node| node.domain)).machines,
             sites,
             usable,
             present,
@@ -106,6 +114,7 @@ pub(super) struct NodeSurvey<'a> {
     /// Neither removed nor draining, so it gets the copies for `--replicas all`.
     pub(super) takes_copies: bool,
     pub(super) is_copy_only: bool,
+    pub(super) is_witness: bool,
     pub(super) is_often_away: bool,
     pub(super) is_ssd: bool,
     pub(super) domain: Domain,
@@ -173,6 +182,10 @@ pub(super) struct ReplicaSurvey<'a> {
     pub(super) lacks_tag: bool,
     /// It is a learner for `--replicas all`, and its group needs no further voter or its node is copy-only. Nothing waits for it.
     pub(super) is_copy: bool,
+    /// It is a full replica of a data region on a witness, or a witness replica on another node.
+    pub(super) is_misfit: bool,
+    /// It is a full replica that lacks entries which its group's witness has, so it cannot be elected.
+    pub(super) is_outrun: bool,
 }
 
 impl ReplicaSurvey<'_> {
@@ -251,6 +264,14 @@ impl<'a> GroupSurvey<'a> {
         self.weight.map_or(0, |weight| weight.bytes)
     }
 
+    /// The most bytes that a replica has yet to receive.
+    pub(super) fn bytes_left(&self, held: &ReplicaSurvey<'_>) -> u64 {
+        match held.replica.is_witness() {
+            true => 0,
+            false => self.bytes().saturating_sub(held.received_bytes()),
+        }
+    }
+
     pub(super) fn is_size_known(&self) -> bool {
         let is_current = |weight: &Weight| weight.epoch == self.group.epoch;
         self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
@@ -293,7 +314,7 @@ pub(super) struct Survey<'a> {
     /// How many are neither removed nor draining.
     pub(super) enrolled: usize,
     pub(super) goals: Goals,
-    /// One for each of [`Goals::tags`].
+    /// One for each of [`Goals::tags`], and with a witness again for each further kind of [`Members`].
     pub(super) tiers: Vec<TierSurvey>,
 }
 
@@ -320,6 +341,7 @@ impl<'a> Survey<'a> {
                 is_enrolled: takes_copies && !is_copy_only,
                 takes_copies,
                 is_copy_only,
+                is_witness: state.is_witness(*id),
                 is_often_away: state.is_often_away(*id),
                 is_ssd: state.has_tag(*id, Some(SSD)),
                 domain: domains.of(*id),
@@ -349,9 +371,12 @@ impl<'a> Survey<'a> {
             let enrolled = state.enrolled_nodes(tag).filter(|id| without != Some(*id));
             Topology::new(enrolled.map(|id| domains.of(id)))
         });
-        let tiers = Vec::from_iter(goals.tags.iter().map(|tag| {
-            let ratios = controller.capacity_ratios(now, state, &domains, tag.as_deref());
-            TierSurvey::new(state, &nodes, tag.as_deref(), ratios)
+        let kinds = [Members::Any, Members::Storage, Members::Witnessed].into_iter();
+        let kinds = kinds.filter(|it| *it == Members::Any || state.witnesses().next().is_some());
+        let tiers = kinds.flat_map(|it| goals.tags.iter().map(move |tag| (tag.as_deref(), it)));
+        let tiers = Vec::from_iter(tiers.map(|(tag, members)| {
+            let ratios = controller.capacity_ratios(now, state, &domains, tag);
+            TierSurvey::new(state, &nodes, (tag, members), ratios)
         }));
         let mut survey = Self {
             controller,
@@ -390,6 +415,7 @@ impl<'a> Survey<'a> {
         let recorded = group.replicas.values().filter(|it| it.role == Role::Voter);
         let voters = leader.map_or_else(|| recorded.count(), |leader| leader.voter_count());
         let (moving, goal) = (self.state.moves.get(&id), self.goals.of(group, voters));
+        let goal = self.with_members(goal, group, leader);
         let mut held = Vec::with_capacity(group.replicas.len());
         for (replica, placed) in &group.replicas {
             let Some(site) = self.site(placed.node) else {
@@ -426,18 +452,29 @@ impl<'a> Survey<'a> {
                 stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
                 lacks_tag,
                 is_copy: false,
+                is_misfit: false,
+                is_outrun: false,
             });
         }
+        self.mark_witnesses(goal, group, &mut held);
         let is_copy_only = |it: &ReplicaSurvey<'_>| self.nodes[it.site].is_copy_only;
         let target_voters = self.target_voters(goal, voters, self.handing_over(&held, voters));
         if goal.is_everywhere {
             let staying = held.iter().filter(|it| it.votes() && it.stays).count();
             for it in &mut held {
-                it.is_copy = !it.votes() && (staying >= target_voters || is_copy_only(it));
+                it.is_copy = !it.votes()
+                    && !it.replica.is_witness()
+                    && (staying >= target_voters || is_copy_only(it));
             }
         }
         // Its policy may ask for more, but it lacks the tagged nodes, or was lost before it could grow.
         let cannot_grow = target_voters == 1 && goal.tier > 0 || leader.is_none() && voters == 1;
+        // A node that has become a witness keeps the second copy until another node takes it.
+        let is_kept = |it: &ReplicaSurvey<'_>| it.is_misfit && it.stays && !it.replica.is_witness();
+        let kept = held
+            .iter()
+            .any(is_kept)
+            .then(|| held.len().min(goal.voters).min(2));
         let info = GroupSurvey {
             goal,
             is_sole: goal.pool.is_some() && (goal.voters == 1 || cannot_grow && self.enrolled > 2),
@@ -448,7 +485,10 @@ impl<'a> Survey<'a> {
             moving,
             weight: self.controller.weights.get(&id),
             target_voters,
-            target_replicas: self.placeable(goal).max(target_voters),
+            target_replicas: self
+                .placeable(goal)
+                .max(target_voters)
+                .max(kept.unwrap_or(0)),
         };
         // The lost data of a removed volume does not tie the cluster to its node.
         for held in info.replicas.iter().filter(|_| info.is_written_off()) {
@@ -476,7 +516,7 @@ impl<'a> Survey<'a> {
     /// on an unreachable node, or it would use up the node that is to replace it. The `handing_over` voters on
     /// copy-only nodes wait for a replacement too.
     fn target_voters(&self, goal: Goal, current: usize, handing_over: usize) -> usize {
-        let tier = &self.tiers[goal.tier];
+        let tier = self.tier(goal);
         // A node that loses its tag is no reason to shrink either.
         let enrolled = self.enrolled + handing_over;
         let kept = (current | 1).min(target_voter_count(goal.voters, enrolled));
@@ -551,7 +591,7 @@ impl<'a> Survey<'a> {
 
     /// How many of a goal's replicas the usable nodes can take.
     pub(super) fn placeable(&self, goal: Goal) -> usize {
-        let tier = &self.tiers[goal.tier];
+        let tier = self.tier(goal);
         target_replica_count(goal.voters_in(&tier.topology), tier.usable)
     }
 
@@ -577,12 +617,22 @@ impl<'a> Survey<'a> {
             held.any(ReplicaSurvey::may_vote)
         };
         let enrolled = (0..self.nodes.len()).filter(|site| self.nodes[*site].is_enrolled);
-        (self.enrolled == 2).then(|| enrolled.min_by_key(|site| !has_vote(*site)))?
+        (self.enrolled == 2)
+            .then(|| enrolled.min_by_key(|site| (self.nodes[*site].is_witness, !has_vote(*site))))?
     }
 
-    /// Whether a node has the tag that a goal requires.
+    /// The index in [`Self::tiers`] of the nodes that a goal may use.
+    pub(super) fn tier_index(&self, goal: Goal) -> usize {
+        goal.members as usize * self.goals.tags.len() + goal.tier
+    }
+
+    pub(super) fn tier(&self, goal: Goal) -> &TierSurvey {
+        &self.tiers[self.tier_index(goal)]
+    }
+
+    /// Whether a node has the tag and the role that a goal requires.
     pub(super) fn is_in_tier(&self, goal: Goal, site: usize) -> bool {
-        goal.tier == 0 || self.tiers[goal.tier].sites.binary_search(&site).is_ok()
+        self.tier_index(goal) == 0 || self.tier(goal).sites.binary_search(&site).is_ok()
     }
 
     /// The [`Self::copy_sites`] that should have a replica. A pool leaves out a small disk beside a large one.
@@ -593,7 +643,7 @@ impl<'a> Survey<'a> {
 
     /// Whether a pool keeps its copy for this node's machine on a larger disk.
     pub(super) fn is_too_small(&self, goal: Goal, site: usize) -> bool {
-        goal.pool.is_some() && self.tiers[goal.tier].ratios.is_small(self.nodes[site].id)
+        goal.pool.is_some() && self.tier(goal).ratios.is_small(self.nodes[site].id)
     }
 
     /// The nodes that may each have a replica of a group. A dead one keeps its copy, and catches up when it returns.
@@ -606,6 +656,7 @@ impl<'a> Survey<'a> {
         covered
             .map(|(site, _)| site)
             .filter(move |site| self.is_in_tier(goal, *site))
+            .filter(move |site| goal.members == Members::Any || !self.nodes[*site].is_witness)
     }
 
     /// Whether a replica is a learner on a copy-only node. Its group never relies on it.

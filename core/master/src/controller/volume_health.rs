@@ -190,7 +190,8 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
             ..goal
         };
         for info in regions {
-            let nodes = info.replicas.iter().map(|held| held.node);
+            let full = info.replicas.iter().filter(|it| !it.replica.is_witness());
+            let nodes = full.map(|held| held.node);
             for problem in problems_of(survey, info) {
                 problems.entry(problem).or_default().extend(nodes.clone());
             }
@@ -296,13 +297,13 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 Problem::TooFewNodes { tier: 0, needed } => HealthReason::TooFewNodes {
                     volumes,
                     needed,
-                    usable: survey.usable,
+                    usable: survey.usable_storage(0),
                 },
                 Problem::TooFewNodes { tier, needed } => HealthReason::TooFewTagged {
                     volumes,
                     needed,
                     tag: tag(tier),
-                    usable: survey.tiers[tier].usable,
+                    usable: survey.usable_storage(tier),
                 },
                 Problem::TooFewDomains { needed } => {
                     HealthReason::TooFewDomains { volumes, needed }
@@ -368,7 +369,7 @@ fn problems_of(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<Problem> {
     if info
         .replicas
         .iter()
-        .any(|held| held.lacks_tag && held.is_alive())
+        .any(|held| held.lacks_tag && held.is_alive() && !survey.nodes[held.site].is_witness)
     {
         problems.push(Problem::WrongDisks { tier });
     }
@@ -377,7 +378,7 @@ fn problems_of(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<Problem> {
 
 /// Whether a pool asks for more replicas than others, and has the nodes for them but not the machines or zones.
 pub(super) fn lacks_domains(survey: &Survey<'_>, goal: Goal) -> bool {
-    let tier = &survey.tiers[goal.tier];
+    let tier = survey.tier(goal);
     goal.pool.is_some()
         && (survey.settings.replicas + 1..=tier.usable).contains(&goal.voters)
         && !tier.topology.separates(goal.voters)
@@ -387,10 +388,10 @@ pub(super) fn lacks_domains(survey: &Survey<'_>, goal: Goal) -> bool {
 pub(super) fn nodes_needed(survey: &Survey<'_>, goal: Goal) -> Option<usize> {
     let needed = match goal.voters > survey.settings.replicas {
         true => goal.voters,
-        false if goal.tier == 0 => return None,
+        false if goal.tier == 0 && !goal.rejects_witness => return None,
         false => target_voter_count(goal.voters, survey.enrolled),
     };
-    (survey.tiers[goal.tier].usable < needed).then_some(needed)
+    (survey.tier(goal).usable < needed).then_some(needed)
 }
 
 /// The nodes that need a current replica of a group to meet `goal`, and are not known to have one.

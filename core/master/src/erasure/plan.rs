@@ -21,9 +21,11 @@ const CANDIDATES_MAX: usize = 64;
 /// Every member, and whether it sends heartbeats.
 pub type Holders = BTreeMap<NodeId, (Holder, bool)>;
 
-/// Whether a node is a member that is neither draining nor copy-only.
+/// Whether a node is a storage node that is not draining.
 pub(super) fn takes_shards(state: &MasterState, node: NodeId) -> bool {
-    state.nodes.get(&node).is_some_and(|it| !it.draining) && !state.is_copy_only(node)
+    state.nodes.get(&node).is_some_and(|it| !it.draining)
+        && !state.is_copy_only(node)
+        && !state.is_witness(node)
 }
 
 /// The members as the controller sees them now.

@@ -42,7 +42,8 @@ impl MasterState {
         if let Some((replica, _)) = placed.find(|(_, placed)| placed.node == node) {
             return Reply::Placed(*replica);
         }
-        let (replica, role) = (self.next_replica(), Role::Learner);
+        let is_witness = !holds_metadata(known) && self.is_witness(node);
+        let (replica, role) = (self.header.last_replica.issue(is_witness), Role::Learner);
         let replicas = &mut self.touch(group).replicas;
         replicas.insert(replica, Replica { node, role });
         Reply::Placed(replica)
@@ -175,7 +176,7 @@ impl MasterState {
             let group = self.header.last_group;
             let seats = parent_replicas.iter().map(|(old, placed)| Seat {
                 old: *old,
-                new: self.next_replica(),
+                new: self.header.last_replica.issue(old.is_witness()),
                 node: placed.node,
             });
             let seats = seats.collect();

@@ -10,7 +10,7 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::Joiner;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
-    ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, Tags, VOTERS_MAX, check_tag,
+    ALL_NODES_MAX, NodeRole, PolicyError, TAGS_MAX, TagReport, Tags, VOTERS_MAX, check_tag,
 };
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::time::Timestamp;
@@ -41,7 +41,26 @@ impl MasterState {
         self.copy_only.contains(&node) && self.nodes.contains_key(&node)
     }
 
-    /// The members that may vote and hold any data.
+    /// Whether a member is to hold no file data, except for what is in the metadata.
+    #[must_use]
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.witnesses.contains(&node) && self.nodes.contains_key(&node)
+    }
+
+    /// Those members.
+    pub fn witnesses(&self) -> impl Iterator<Item = NodeId> {
+        self.witnesses
+            .iter()
+            .copied()
+            .filter(|id| self.is_witness(*id))
+    }
+
+    /// Whether there is a witness that is not draining.
+    pub(crate) fn has_enrolled_witness(&self) -> bool {
+        self.witnesses().any(|id| !self.nodes[&id].draining)
+    }
+
+    /// The members that may vote.
     pub fn voting_nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> + Clone {
         let nodes = self.nodes.iter().map(|(id, node)| (*id, node));
         nodes.filter(|(id, _)| !self.is_copy_only(*id))
@@ -55,14 +74,19 @@ impl MasterState {
             .filter(move |id| self.has_tag(*id, tag))
     }
 
-    /// Checks that the nodes that are not draining could meet a policy, and returns its number of voters.
+    /// Those of them that may hold file data.
+    pub(crate) fn storage_nodes(&self, tag: Option<&str>) -> impl Iterator<Item = NodeId> {
+        self.enrolled_nodes(tag).filter(|id| !self.is_witness(*id))
+    }
+
+    /// Checks that the nodes that are not draining could meet a policy, and returns its number of voters with data.
     ///
     /// # Errors
     /// If the policy is invalid, or the cluster lacks the nodes. The default replicas without a tag are always possible.
     pub fn check_policy(&self, policy: &Policy) -> Result<usize, PolicyError> {
         let tag = policy.disks.as_deref();
         tag.map_or(Ok(()), check_tag)?;
-        let all = self.enrolled_nodes(None).count().max(1);
+        let all = self.storage_nodes(None).count().max(1);
         let members = self.nodes.values().filter(|it| !it.draining).count();
         let needed = match policy.replicas {
             Replicas::Count(count) if count > VOTERS_MAX || count.is_multiple_of(2) => {
@@ -72,12 +96,17 @@ impl MasterState {
             Replicas::All if members > ALL_NODES_MAX => {
                 return Err(PolicyError::TooManyNodes(members));
             }
+            Replicas::Default | Replicas::All
+                if (all, self.chosen().replicas) == (2, 3) && self.has_enrolled_witness() =>
+            {
+                2
+            }
             Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
         };
-        let found = self.enrolled_nodes(tag).count();
+        let found = self.storage_nodes(tag).count();
         match policy.disks.clone() {
             Some(tag) if found < needed => {
-                let enrolled = self.enrolled_nodes(None);
+                let enrolled = self.storage_nodes(None);
                 let tags = enrolled.filter_map(|id| self.tags.get(&id)).flatten();
                 let known = Vec::from_iter(tags.cloned().compact_collect::<Tags>());
                 Err(PolicyError::TooFewTagged {
@@ -151,9 +180,10 @@ impl MasterState {
             return Reply::ComeBackEmpty;
         }
         let id = *id;
-        // A repeated request of the same start may arrive after the one that made the node copy-only.
+        // A repeated request of the same start may arrive after the one that gave the node its role.
         if new.boot > node.boot {
             self.copy_only.remove(&id);
+            self.witnesses.remove(&id);
         }
         let (has_moved, draining) = (node.address != new.address, node.draining);
         self.will_change(RecordId::Node(id));
@@ -165,7 +195,7 @@ impl MasterState {
     }
 
     /// One entry admits and marks the node, so that no pass of the controller takes it for an ordinary one.
-    pub(super) fn join_copy_only(&mut self, joiner: Joiner) -> Reply {
+    pub(super) fn join_as(&mut self, joiner: Joiner, role: NodeRole) -> Reply {
         let reply = self.join(Node {
             store: joiner.store,
             boot: joiner.boot,
@@ -176,7 +206,11 @@ impl MasterState {
             draining: false,
         });
         if let Reply::Joined(id) = reply {
-            self.copy_only.insert(id);
+            match role {
+                NodeRole::Storage => {}
+                NodeRole::Witness => drop(self.witnesses.insert(id)),
+                NodeRole::CopyOnly => drop(self.copy_only.insert(id)),
+            }
         }
         reply
     }
@@ -254,6 +288,7 @@ impl MasterState {
         self.absences.remove(&id);
         self.tags.remove(&id);
         self.copy_only.remove(&id);
+        self.witnesses.remove(&id);
         self.header.map_version += 1;
         self.record_admin_event(&Action::NodeRemoved {
             node: id,

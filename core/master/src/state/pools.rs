@@ -264,10 +264,17 @@ pub(super) fn apply(state: &mut MasterState, volume: VolumeId, entry: PoolEntry)
             if nodes.is_empty() || known.count() != nodes.len() {
                 return Reply::NotFound;
             }
-            let mut voters = BTreeMap::new();
+            // Roles may have changed since the nodes were chosen, so a further witness gets a full replica.
+            let mut witnesses = nodes
+                .iter()
+                .copied()
+                .filter(|it| state.witnesses.contains(it));
+            let (witness, mut voters) = (
+                witnesses.next().filter(|_| nodes.len() == 3),
+                BTreeMap::new(),
+            );
             for node in nodes {
-                header.last_replica.0 += 1;
-                voters.insert(header.last_replica, node);
+                voters.insert(header.last_replica.issue(witness == Some(node)), node);
             }
             header.last_group.0 += 1;
             let group = header.last_group;

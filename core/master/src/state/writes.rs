@@ -83,6 +83,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Declaration(id, _) => (0x5d, id.0.to_be_bytes().to_vec()),
         Piece::WriteLosses(id, _) => (0x5e, id.0.to_be_bytes().to_vec()),
         Piece::CopyOnly(id) => (0x5f, id.0.to_be_bytes().to_vec()),
+        Piece::Witness(id) => (0x6b, id.0.to_be_bytes().to_vec()),
         Piece::MountClaims(id, _) => (0x70, id.0.to_be_bytes().to_vec()),
         Piece::Services(id, _) => (0x71, id.as_bytes().to_vec()),
         Piece::Webhook(_) => (0x7e, Vec::new()),

@@ -41,6 +41,8 @@ pub enum Request {
     CopyOnlyNodes,
     /// A request about the webhook. Level 11.
     Webhook(crate::webhook::WebhookRequest),
+    /// Lists the witnesses. Level 11.
+    Witnesses,
 }
 
 /// An idempotent admin command.
@@ -111,6 +113,8 @@ pub enum Answer {
     CopyOnlyNodes(Vec<NodeId>),
     /// The response to [`Request::Webhook`], with the node that gives it.
     Webhook(NodeId, Box<crate::webhook::Webhook>),
+    /// The response to [`Request::Witnesses`].
+    Witnesses(Vec<NodeId>),
 }
 
 /// The category of an event.

@@ -221,6 +221,13 @@ pub struct Heard {
 /// A learner may lag by this many entries when it is promoted to voter.
 pub const CATCH_UP_ENTRIES: u64 = 64;
 
+/// Whether these replicas may be the voters of a group: a witness replica votes only beside exactly two full ones.
+#[must_use]
+pub fn has_enough_copies(voters: &BTreeSet<ReplicaId>) -> bool {
+    let witnesses = voters.iter().filter(|it| it.is_witness()).count();
+    witnesses == 0 || (witnesses, voters.len()) == (1, 3)
+}
+
 impl LeaderReport {
     /// The current voters.
     #[must_use]
@@ -242,7 +249,7 @@ impl LeaderReport {
                     && (member.role == Role::Voter || self.is_near(member.matched))
             })
         };
-        self.voters() == *from && to.iter().all(is_fit)
+        self.voters() == *from && to.iter().all(is_fit) && has_enough_copies(to)
     }
 
     /// Whether a replica has caught up. An empty one has not, however short the log: a split child's log starts after

@@ -304,6 +304,8 @@ pub enum Entry {
     SetOccupant(SessionId, Option<String>),
     /// A change of the webhook's record. Level 11.
     Webhook(crate::webhook::WebhookChange),
+    /// [`Self::Join`] for a node that is a witness until its next start. Level 11.
+    JoinWitness(crate::master_rpc::Joiner),
 }
 
 impl Entry {

@@ -102,6 +102,8 @@ pub enum MasterRequest {
     JoinCopyOnly(Joiner),
     /// A request about the claims of containers (P23). Level 11.
     Task(crate::task::TaskRequest),
+    /// [`Self::Join`] for a node that is a witness until its next start. Level 11.
+    JoinWitness(Joiner),
 }
 
 impl MasterRequest {

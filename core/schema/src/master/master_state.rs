@@ -204,6 +204,8 @@ pub enum Piece {
     Occupant(SessionId, Occupant),
     /// The webhook, once one has been set. Level 11.
     Webhook(crate::webhook::Webhook),
+    /// A witness. Level 11.
+    Witness(NodeId),
 }
 
 impl Group {

@@ -94,6 +94,13 @@ pub enum HostProblem {
     },
     /// No fault: the host has a local Docker volume of this name with files, so a cluster volume must not start empty. Level 11.
     LocalVolume(String),
+    /// No fault: a manager's note for the workers, which cannot read the labels of their own Swarm nodes. Level 11.
+    RoleLabel {
+        /// The labelled host's ID in its orchestrator.
+        orchestrator_id: String,
+        /// The label's value, which may be invalid.
+        role: String,
+    },
 }
 
 impl HostProblem {
@@ -108,6 +115,7 @@ impl HostProblem {
             | Self::ServiceVolume { .. } => Level::BASE,
             Self::FailingCheck { .. } => Level::FAILING_CHECKS,
             Self::LocalVolume(_) => Level::LOCAL_VOLUMES,
+            Self::RoleLabel { .. } => Level::WITNESSES,
         }
     }
 }

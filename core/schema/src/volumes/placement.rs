@@ -18,6 +18,18 @@ pub const TAGS_MAX: usize = 16;
 /// The most voters of a group.
 pub const VOTERS_MAX: u8 = 7;
 
+/// What a node is started to hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodeRole {
+    /// Any replica.
+    #[default]
+    Storage,
+    /// Metadata, and votes without data in the regions that have two storage machines. Level 11.
+    Witness,
+    /// Only the non-voting copies for `--replicas all`.
+    CopyOnly,
+}
+
 /// A node's tags.
 pub type Tags = BTreeSet<String>;
 

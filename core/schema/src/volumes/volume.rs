@@ -353,6 +353,15 @@ pub enum VolumeReply {
     Released(Vec<String>),
     /// `None` until the nodes have reported to this master. Level 11.
     SpareSpace(Option<space::SpareSpace>),
+    /// Replaces [`Self::Stats`] and [`Self::ClusterStats`]. Level 11.
+    Statfs {
+        /// `None` for `default` without a quota.
+        volume: Option<VolumeStats>,
+        /// The figures of the whole cluster.
+        cluster: crate::vfs::FsStats,
+        /// The bytes that a quorum of the volume's replicas can still take. Writes succeed up to this.
+        writable_bytes: u64,
+    },
 }
 
 /// A volume as an operator sees it.

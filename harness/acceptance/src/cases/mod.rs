@@ -328,6 +328,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &scripted::NOTIFY_PROGRAMS,
     &scripted::POLICY_OBSTACLES,
     &scripted::POLICY_COPY_ONLY,
+    &scripted::WITNESS_SERVICE,
+    &scripted::WITNESS_RESCUE,
     &scripted::POLICY_CHURN,
     &scripted::COPY_KILLS,
     &scripted::COPY_OUTAGE,

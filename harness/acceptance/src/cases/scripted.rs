@@ -180,6 +180,10 @@ table! {
             "a copy loses nothing to a writer or a crash, and a restore adapts a policy to its cluster";
         POLICY_COPY_ONLY = "policy-copy-only", 900, "policies.py copy-only",
             "a copy-only node holds only copies, and its absence degrades nothing";
+        WITNESS_SERVICE = "witness-service", 900, "witness.py service",
+            "two storage nodes and a witness serve without any one of them, and scrub, back up and change roles";
+        WITNESS_RESCUE = "witness-rescue", 900, "witness.py rescue",
+            "stale mounts, salvage and recover work beside a witness, and an older cluster refuses one";
         POLICY_CHURN = "policy-churn", 1800, "policies.py churn 1000",
             "creating and deleting 1,000 local volumes leaves no region behind";
         COPY_COMMANDS = "copy-commands", 900, "volume_copies.py commands",

@@ -269,7 +269,8 @@ impl<R: Runtime> ChainLink<R> {
                 acknowledged,
             }
         };
-        chain.members.iter().map(describe).collect()
+        let members = chain.members.iter().filter(|(id, _)| !id.is_witness());
+        members.map(describe).collect()
     }
 
     /// Whether the follower is fetching from a peer that the chain now skips.

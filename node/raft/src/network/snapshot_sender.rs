@@ -61,9 +61,13 @@ async fn transfer<R: Runtime>(
     holding: Holding,
     health: &Health,
 ) -> Result<Vote, String> {
+    // A witness replica gets only the log position and the membership.
+    let is_empty = network.ends.to.is_witness();
     let region = region_of(network.ends.group, view, holding);
     let region = region.inspect_err(|error| health.source_failed(network.ends.group, error));
-    if let Some(region) = region.map_err(|error| error.to_string())? {
+    if let Some(region) = region.map_err(|error| error.to_string())?
+        && !is_empty
+    {
         return Pass::new(network, Arc::clone(view), holding)
             .run(vote, meta, region)
             .await;
@@ -131,7 +135,7 @@ async fn send_pieces<R: Runtime>(
     let mut cursor = Cursor::skipping(there);
     let mut in_flight = VecDeque::new();
     let pieces = loop {
-        if there == ALL_PIECES {
+        if there == ALL_PIECES || network.ends.to.is_witness() {
             break there;
         }
         // Off the executor, which has heartbeats to send: a piece is a megabyte, and many may have to be skipped.

@@ -73,6 +73,10 @@ impl<R: Runtime> GroupState<R> {
         configure: fn(StateView<R::Dir>) -> StateView<R::Dir>,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Result<T, KvError> {
+        // Its empty state must never pass for that of its region, in which an absent chunk may be a hole (P25).
+        if self.record.lock().replica.is_witness() {
+            return Err(KvError::Failed("a witness replica has no state".into()));
+        }
         let (view, holding) = self.view()?;
         self.read_in(&configure(view), holding, read)
     }
@@ -164,7 +168,7 @@ impl<R: Runtime> GroupState<R> {
         self.holding() == holding && self.not_ended().is_ok() && self.shared.poisoned().is_none()
     }
 
-    /// Its region's descriptor; `None` for the master group, and for an empty replica.
+    /// Its region's descriptor; `None` for the master group, an empty replica and a witness replica.
     #[must_use]
     pub fn descriptor(&self) -> Option<Descriptor> {
         self.shape(|(descriptor, _)| descriptor.clone())

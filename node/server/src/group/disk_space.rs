@@ -151,7 +151,8 @@ impl<R: Runtime> Driver<R> {
         }
         let raft = self.replica.raft();
         let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let target = to.iter().max_by_key(|(_, matched)| **matched);
+        let targets = to.iter().filter(|(target, _)| !target.is_witness());
+        let target = targets.max_by_key(|(_, matched)| **matched);
         let target = target.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
         let Some(target) = target.map(|(target, _)| target.0) else {
             // They catch up, since this leader accepts no more writes.

@@ -27,6 +27,7 @@ mod tokens;
 mod volume_view;
 mod volumes;
 mod webhook;
+mod witnesses;
 
 use std::sync::Arc;
 
@@ -214,7 +215,8 @@ impl<R: Runtime> Master<R> {
             MasterRequest::Status | MasterRequest::TypedStatus => {
                 self.leader.read_index().await?;
                 let commits = self.leader.commits().await;
-                let status = self.controller.cluster_status(commits).await?;
+                let mut status = self.controller.cluster_status(commits).await?;
+                witnesses::verify(&self.leader, &mut status).await?;
                 Some(status.into_reply(&request))
             }
             MasterRequest::MountHealth(request) => {
@@ -226,6 +228,10 @@ impl<R: Runtime> Master<R> {
                 .map(MasterReply::Task),
             MasterRequest::Join(joiner) => self.join(join_entry(joiner)).await,
             MasterRequest::JoinCopyOnly(joiner) => self.join(Entry::JoinCopyOnly(joiner)).await,
+            MasterRequest::JoinWitness(joiner) => {
+                (self.leader.state()?.level >= Level::WITNESSES).then_some(())?;
+                self.join(Entry::JoinWitness(joiner)).await
+            }
             MasterRequest::Operator(request) => self
                 .operate(token, &mount.address, request)
                 .await
@@ -361,6 +367,7 @@ impl<R: Runtime> Master<R> {
             Request::Placement => self.leader.with_term(|term_state, now| {
                 Answer::Placement(term_state.controller.placement(now.mono, &state))
             }),
+            Request::Witnesses => Some(Answer::Witnesses(state.witnesses().collect())),
             Request::CopyOnlyNodes => {
                 let nodes = state.nodes.keys().filter(|id| state.is_copy_only(**id));
                 Some(Answer::CopyOnlyNodes(nodes.copied().collect()))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyfs_master::controller::Controller;
+use polyfs_master::controller::{Controller, Liveness};
 use polyfs_master::erasure::ShardLedger;
 use polyfs_master::mirrors::MirrorLocks;
 use polyfs_master::mount_reports::MountReports;
@@ -66,17 +66,20 @@ impl TermState {
 
     /// The space for file data: what the live nodes hold, divided by the number of replicas, and what still fits.
     pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
-        let (mut total, mut used, mut inodes) = (0, 0, 0);
+        let (mut total, mut used) = (0, 0);
+        // A witness may lead metadata regions too.
+        let live = self.controller.vitals().iter();
+        let live =
+            live.filter(|(node, _)| self.controller.liveness(now.mono, **node) == Liveness::Alive);
+        let inodes = live.map(|(_, vitals)| vitals.inodes).sum();
         for (_, vitals) in self.controller.tier_vitals(now.mono, state, None) {
-            inodes += vitals.inodes;
             total += vitals.capacity_bytes;
             used += vitals.used_bytes.min(vitals.capacity_bytes);
         }
-        let copies =
-            u64::try_from(state.chosen().replicas.min(state.voting_nodes().count())).ok()?;
+        let copies = u64::try_from(self.controller.shared_copies(state)).ok()?;
         // A sealed block counts with its length, whatever its shards take. New data is replicated.
         let (sealed, stored) = self.shards.bytes(state);
-        let bytes_free = self.controller.writable_bytes(now.mono, state);
+        let bytes_free = self.controller.free_space(now.mono, state).offered_bytes;
         (total > 0).then(|| FsStats {
             // Nodes report file data plus free space, which leaves out what metadata occupies.
             bytes_total: (used.saturating_sub(stored) / copies.max(1))

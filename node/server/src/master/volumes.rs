@@ -12,6 +12,7 @@ use polyfs_master::state::{MasterState, retention};
 use polyfs_master::volume::{Expiry, Sweep, listing};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::pool::PolicyError;
 use polyfs_schema::time::Instant;
@@ -242,25 +243,31 @@ fn retained(state: &MasterState) -> VolumeReply {
 fn stats<R: Runtime>(master: &MasterLeader<R>, session: SessionId) -> Option<VolumeReply> {
     let (cluster, state) = (master.cluster_stats()?, master.state()?);
     let volume = state.sessions.get(&session)?.volume;
-    let pool_free =
-        master.with_term(|it, now| it.controller.writable_pool_bytes(now.mono, &state, volume))?;
-    with_view(master, |view, state, now| {
-        let quota = state.catalog.get(volume)?.quota;
-        if state.catalog.get(volume)?.name == polyfs_master::volume::DEFAULT_NAME
-            && !quota.is_limited()
-            && pool_free.is_none()
-        {
-            return Some(VolumeReply::ClusterStats(cluster));
-        }
-        let stats = VolumeStats {
-            quota,
+    let (pool, shared) = master.with_term(|it, now| {
+        let pool = it.controller.pool_free_space(now.mono, &state, volume);
+        (pool, it.controller.free_space(now.mono, &state))
+    })?;
+    let (record, free) = (state.catalog.get(volume)?, pool.unwrap_or(shared));
+    let shows_cluster = record.name == polyfs_master::volume::DEFAULT_NAME
+        && !record.quota.is_limited()
+        && pool.is_none();
+    let own = with_view(master, |view, _, now| {
+        view.ledger.is_settled(now).then(|| VolumeStats {
+            quota: record.quota,
             usage: view.ledger.total(volume),
-            cluster_free: pool_free.unwrap_or(cluster.bytes_free),
-        };
-        view.ledger
-            .is_settled(now)
-            .then_some(VolumeReply::Stats(stats))
-    })?
+            cluster_free: free.offered_bytes,
+        })
+    })?;
+    let volume = if shows_cluster { None } else { Some(own?) };
+    Some(match volume {
+        _ if state.level >= Level::REPLICATED_SPACE => VolumeReply::Statfs {
+            volume,
+            cluster,
+            writable_bytes: free.writable_bytes,
+        },
+        Some(stats) => VolumeReply::Stats(stats),
+        None => VolumeReply::ClusterStats(cluster),
+    })
 }
 
 async fn propose<R: Runtime>(master: &MasterLeader<R>, entry: VolumeEntry) -> Option<Changed> {

@@ -83,7 +83,7 @@ async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<
         return;
     }
     // The directive may be late. A learner never campaigns, so with a single voter the group would have no leader.
-    if !leader.is_settled_voter(to) {
+    if !leader.is_settled_voter(to) || to.is_witness() {
         return;
     }
     // The master repeats the directive while it is needed.

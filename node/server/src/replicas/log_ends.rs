@@ -108,6 +108,7 @@ impl<R: Runtime> LogEndPoller<R> {
             let horizon = self.context.state().timeline().horizon((id, own));
             if horizon > Some(changed)
                 || id == GroupId::MASTER
+                || own.is_witness()
                 || replica
                     .state()
                     .descriptor()

@@ -86,11 +86,15 @@ impl<R: Runtime> PoolRegions<R> {
             epoch,
         };
         let record = |lineage| first_voter(region, id, lineage);
-        let created = self.lifecycle.create_from(group, id, record, |kv| {
-            polyfs_region::bootstrap(kv, &descriptor, None)
-        });
+        let created = self
+            .lifecycle
+            .create_from(group, id, record, |kv| match id.is_witness() {
+                true => Ok(()),
+                false => polyfs_region::bootstrap(kv, &descriptor, None),
+            });
         let replica = created.await?;
-        Ok((region.voters.keys().next() == Some(&id)).then_some(replica))
+        let first = region.voters.keys().find(|it| !it.is_witness());
+        Ok((first == Some(&id)).then_some(replica))
     }
 
     fn has_existed(&self, group: GroupId, id: ReplicaId) -> Result<bool, NodeError> {
@@ -123,7 +127,8 @@ impl<R: Runtime> PoolRegions<R> {
     /// Only a split creates a group that the master does not know yet. Its replicas have state, and a later epoch.
     async fn is_obsolete(&self, replica: &Replica<R>) -> bool {
         let Some(region) = replica.state().descriptor() else {
-            return replica.state().record().applied.is_none();
+            // No split creates a witness replica.
+            return replica.state().record().applied.is_none() || replica.id().is_witness();
         };
         let Some(volume) = region.places.pool() else {
             return false;

@@ -87,7 +87,10 @@ fn is_replaced(
     let in_space = lines.iter().filter(|it| it.space == remnant.space);
     let verdicts = in_space.filter_map(|line| {
         let part = line.places.overlap(remnant.places)?;
-        let is_member = line.replicas.iter().any(|it| it.node == node);
+        let is_member = line
+            .replicas
+            .iter()
+            .any(|it| it.node == node && !it.replica.is_witness());
         // The map may predate the split, and then names the parent, which no longer covers the part.
         let is_here = held(line.group).is_some_and(|it| it.places.covers(part));
         Some(is_here || !is_member && line.leader.is_some())

@@ -67,6 +67,7 @@ async fn transfer_leadership<R: Runtime>(
     let (own, answering) = (replica.id(), replica.answering());
     let others = leader_report(replica)?.members.into_iter();
     let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
+    let others = others.filter(|member| !member.replica.is_witness());
     let ranked = others.filter_map(|member| {
         let node = context.links().node_of(replica.group(), member.replica)?;
         // Lossy links and a starved processor delay all responses, so an earlier one to a probe suffices.

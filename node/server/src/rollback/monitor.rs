@@ -47,6 +47,7 @@ pub(super) fn pool_of<R: Runtime>(replica: &Replica<R>) -> Option<VolumeId> {
 /// A region's descriptor can be unknown until it has installed a snapshot.
 fn may_be_pooled<R: Runtime>(replica: &Replica<R>) -> bool {
     replica.group() != GroupId::MASTER
+        && !replica.id().is_witness()
         && replica
             .state()
             .descriptor()

@@ -54,7 +54,7 @@ pub(crate) async fn keep_if_unverified<R: Runtime>(
     monitor: &Monitor<R>,
     replica: &Replica<R>,
 ) -> Result<(), NodeError> {
-    let is_empty = replica.state().record().applied.is_none();
+    let is_empty = replica.state().record().applied.is_none() || replica.id().is_witness();
     // A forgotten pool can have a quorum of its own, so agreeing with a leader is not enough.
     let is_verified = match pool_of(replica) {
         Some(_) => !monitor.is_unconfirmed(replica),
@@ -73,6 +73,10 @@ async fn keep<R: Runtime>(
     replica: &Replica<R>,
     reason: &str,
 ) -> Result<(), NodeError> {
+    if replica.id().is_witness() {
+        // It has nothing to salvage.
+        return Ok(());
+    }
     let (ground, group) = (monitor.context.replica_context(), replica.group());
     tracing::warn!(%group, replica = %replica.id(), reason, "setting a diverged replica aside; its data is kept, see `polyfs status`");
     let kept = SetAside {

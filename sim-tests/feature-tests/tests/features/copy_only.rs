@@ -7,6 +7,7 @@ use polyfs_master::entry::Role;
 use polyfs_master::state::MasterState;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::HealthReason;
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::request::Space;
 use polyfs_sim_tests::cluster::Fault;
@@ -90,7 +91,12 @@ fn restart(cluster: &Cluster, is_copy_only: bool) {
     if cluster.bed.machines()[MACHINE].is_running() {
         cluster.bed.power_off(MACHINE);
     }
-    cluster.bed.set_copy_only(MACHINE, is_copy_only);
+    let role = if is_copy_only {
+        NodeRole::CopyOnly
+    } else {
+        NodeRole::Storage
+    };
+    cluster.bed.set_role(MACHINE, role);
     cluster.bed.restart_stopped();
 }
 

@@ -96,6 +96,7 @@ impl Master {
             | MasterRequest::Task(_)
             | MasterRequest::Join(_)
             | MasterRequest::JoinCopyOnly(_)
+            | MasterRequest::JoinWitness(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }
             | MasterRequest::SetPatient { .. }

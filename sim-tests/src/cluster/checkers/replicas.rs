@@ -50,6 +50,7 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
     if applied.len() != 1 {
         return Some(format!("{group}: replicas have applied {applied:?}"));
     }
+    let replicas = Vec::from_iter(replicas.into_iter().filter(|it| !it.id().is_witness()));
     let first = replicas.first()?;
     let (from, to) = key::all_of(Kind::TailEnd);
     let ends = first.state().read(|state| state.scan(&from, &to, 1));

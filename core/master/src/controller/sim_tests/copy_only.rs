@@ -78,7 +78,7 @@ fn assert_ok(world: &mut World) {
 fn laptops_get_copies_but_no_votes() {
     let mut world = stable(1, 3);
     world.set("dead_after", "60s");
-    let free = |world: &World| (world.controller).writable_bytes(world.now().mono, &world.state);
+    let free = |world: &World| (world.controller).free_space(world.now().mono, &world.state);
     assert_ok(&mut world);
     let before = free(&world);
     start(&mut world, 4, 1, true);

@@ -72,7 +72,9 @@ fn a_machine_keeps_its_copy_on_its_larger_disk() {
         let large = BTreeSet::from_iter((1..=4).filter(|it| *it != small));
         assert_eq!(holders(&world, group), large);
         assert_eq!(world.health().verdict, Verdict::Ok);
-        let free = (world.controller).writable_pool_bytes(world.now().mono, &world.state, volume);
+        let free = (world.controller)
+            .pool_free_space(world.now().mono, &world.state, volume)
+            .map(|it| it.offered_bytes);
         assert!(free > Some(1900 * UNIT), "{free:?}");
     }
 }

@@ -322,7 +322,10 @@ fn a_full_tier_keeps_only_its_pools() {
     let space = |volume| {
         let (now, state) = (world.now().mono, &world.state);
         (
-            world.controller.writable_pool_bytes(now, state, volume),
+            world
+                .controller
+                .pool_free_space(now, state, volume)
+                .map(|it| it.writable_bytes),
             world.controller.is_pool_low_on_space(now, state, volume),
         )
     };

@@ -386,7 +386,8 @@ impl World {
             let grown = self.rng.below(5);
             let pick = self.rng.below(8);
             let group = self.groups.get_mut(&id).expect("there");
-            let leads = |r: ReplicaId| alive && ups.contains(&r) && voters.contains(&r);
+            let leads =
+                |r: ReplicaId| alive && ups.contains(&r) && voters.contains(&r) && !r.is_witness();
             if !group.leader.is_some_and(leads) || pick == 0 && !self.elastic.is_steady {
                 let target = voters.iter().copied().filter(|v| leads(*v));
                 group.leader = target.max_by_key(|v| (group.members[v].1, v.0 ^ pick));
@@ -493,7 +494,10 @@ impl World {
                 // A late AddLearner may have brought an unplaced replica back: harmless, but never with a vote.
                 let is_blocked = self.elastic.data_limits.contains_key(&node)
                     && self.elastic.stuck.contains(&replica);
-                if self.voters(group).contains(&replica) && !is_blocked {
+                let is_misfit = replica.is_witness() != self.state.is_witness(node)
+                    && matches!(self.state.groups[&group].region, Some((Space::Data, _)));
+                self.lost.extend(is_misfit.then_some(replica));
+                if self.voters(group).contains(&replica) && !is_blocked && !is_misfit {
                     self.broken = Some(format!("{replica} of {group} was destroyed as a voter"));
                 }
                 self.created.remove(&replica);

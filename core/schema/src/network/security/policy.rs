@@ -63,6 +63,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::MountHealth(MountHealthRequest::List)
             | MasterRequest::Join(_)
             | MasterRequest::JoinCopyOnly(_)
+            | MasterRequest::JoinWitness(_)
             | MasterRequest::Task(_)
             | MasterRequest::Operator(_) => Permission::Denied,
         },

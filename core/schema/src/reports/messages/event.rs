@@ -119,6 +119,8 @@ messages! {
         SnapshotLimit = "snapshot_limit", "its snapshots exceeded their limit";
         Disks = "disks", "the region belongs on another kind of disk";
         Locality = "locality", "the volume follows its writer";
+        LeaderWitness = "leader_witness",
+            "its node is a witness";
         LeaderSlowResponses = "leader_slow_responses", "its node responds much later than its peers, because of its network or its processor";
     }
 }
