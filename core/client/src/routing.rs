@@ -5,7 +5,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::codec;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
@@ -56,9 +56,24 @@ pub(super) struct RegionMap {
     served: SortedMap<GroupId, NodeId>,
     /// The regions of pools that [`Self::update`] has added since the last whole map.
     added_in_pools: usize,
+    /// The metadata regions whose last response reported that their budget for inline files is used up.
+    inline_full: SortedSet<GroupId>,
 }
 
 impl RegionMap {
+    /// Records what a successful metadata response reports about its region's budget for inline files.
+    pub(super) fn note_inline_budget(&mut self, route: &Route) {
+        match route.payload.is_empty() {
+            true => self.inline_full.remove(&route.group),
+            false => self.inline_full.insert(route.group),
+        };
+    }
+
+    pub(super) fn is_inline_full(&self, ino: Ino) -> bool {
+        self.meta_group(ino)
+            .is_some_and(|group| self.inline_full.contains(&group))
+    }
+
     /// Installs the master's map, keeping local knowledge that is newer: later epochs, confirmed leaders and new regions.
     pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
         let lines = lines

@@ -15,7 +15,7 @@ use polyfs_schema::records::{BlockRun, Blocks};
 use polyfs_schema::stored::Stored as _;
 
 use super::inode::Inode;
-use super::runs;
+use super::{inline, runs};
 use crate::legacy::Rule;
 
 const PER_CHUNK: u64 = CHUNK_BYTES / BLOCK_BYTES;
@@ -29,9 +29,9 @@ pub(super) fn track(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result<(
     if inode.blocks != Blocks::Untracked {
         return Ok(());
     }
-    let (size, inline) = (inode.size, key::of_inode(Kind::Inline, ino));
-    let has_inline = size > 0 && state.get(&inline)?.is_some_and(|it| !it.is_empty());
-    inode.blocks = Blocks::Dense(u64::from(has_inline));
+    let size = inode.size;
+    let inline_bytes = inline::get(state, ino)?.map_or(0, |it| it.len() as u64);
+    inode.blocks = Blocks::Dense(inline_bytes.min(size).div_ceil(BLOCK_BYTES));
     if inode.mapped > 0 {
         for run in runs::list(state, ino, 0, size.div_ceil(CHUNK_BYTES), usize::MAX)? {
             let end = (run.first + run.count).saturating_mul(CHUNK_BYTES);

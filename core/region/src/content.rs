@@ -9,13 +9,13 @@ use bytes::Bytes;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
+use polyfs_schema::inline::InlineEdit;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
-use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
+use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, SMALL_INLINE_BYTES_MAX};
 use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::records::Blocks;
-use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Run};
 use polyfs_schema::time::Timestamp;
 
@@ -23,6 +23,7 @@ use super::blocks;
 use super::clock::{self, EntryContext};
 use super::fences;
 use super::garbage;
+use super::inline;
 use super::inode::{self, Inode};
 use super::open_tail;
 use super::reservation;
@@ -80,7 +81,8 @@ pub(super) fn change_with(
         ContentOp::Times { mtime }
         | ContentOp::Commit { mtime, .. }
         | ContentOp::CloseTail { mtime, .. }
-        | ContentOp::WriteInline { mtime, .. } => {
+        | ContentOp::WriteInline { mtime, .. }
+        | ContentOp::EditInline(InlineEdit { mtime, .. }) => {
             if clock::is_misdated(state, inode.ctime, cx.time.max(*mtime))? {
                 (inode.mtime, inode.ctime) = (*mtime, *mtime);
             }
@@ -108,7 +110,10 @@ pub(super) fn change_with(
         }
     };
     // A client that has written the reserved chunk claims it first, so small files need no garbage record.
-    if !matches!(change, ContentOp::WriteInline { .. }) {
+    if !matches!(
+        change,
+        ContentOp::WriteInline { .. } | ContentOp::EditInline(_)
+    ) {
         reservation::revoke(state, ino, &mut inode)?;
     }
     inode.content = inode.change;
@@ -131,6 +136,7 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
         ContentOp::Commit { size, .. } | ContentOp::Truncate { size } => *size > inode.size,
         ContentOp::OpenTail => true,
         ContentOp::WriteInline { .. }
+        | ContentOp::EditInline(_)
         | ContentOp::ToChunks
         | ContentOp::Times { .. }
         | ContentOp::Unshare { .. }
@@ -209,16 +215,17 @@ fn execute(
         }
         ContentOp::Times { .. } => Ok(Ok(Vec::new())),
         ContentOp::WriteInline { content, .. } => {
-            if content.len() > INLINE_BYTES_MAX || inode.mapped > 0 {
+            if content.len() > SMALL_INLINE_BYTES_MAX || inode.mapped > 0 {
                 return Ok(Err(FsError::Invalid));
             }
-            state.put(&key::of_inode(Kind::Inline, ino), content)?;
+            inline::put(state, ino, content)?;
             inode.size = content.len() as u64;
             blocks::fill(state, ino, inode, 0..inode.size)?;
             Ok(Ok(Vec::new()))
         }
+        ContentOp::EditInline(edit) => edit_inline(state, ino, inode, edit),
         ContentOp::ToChunks => {
-            state.delete(&key::of_inode(Kind::Inline, ino))?;
+            inline::delete(state, ino)?;
             mark_written(state, ino, 0, 1)?;
             Ok(Ok(Vec::new()))
         }
@@ -259,6 +266,33 @@ fn execute(
             Ok(Ok(Vec::new()))
         }
     }
+}
+
+/// Applies the whole edit, or nothing if it is invalid.
+fn edit_inline(
+    state: &mut dyn Kv,
+    ino: Ino,
+    inode: &mut Inode,
+    edit: &InlineEdit,
+) -> Result<ReplyRuns, KvError> {
+    let fits = edit.empties || inode.mapped == 0 && inode.size <= edit.size.into();
+    let content = edit.applied_to(&inline::get(state, ino)?.unwrap_or_default());
+    let bytes_max = polyfs_schema::inline::bytes_max(inode.volume);
+    let Some(content) = content.filter(|it| fits && it.len() <= bytes_max) else {
+        return Ok(Err(FsError::Invalid));
+    };
+    if edit.empties && !planted!("edit_keeps_chunks") {
+        free(state, ino, inode, 0, u64::MAX)?;
+        blocks::punch(state, ino, inode, 0..u64::MAX)?;
+    }
+    match content.is_empty() {
+        true => inline::delete(state, ino)?,
+        false => inline::put(state, ino, &content)?,
+    }
+    // No chunk is left whose truncated bytes could reappear.
+    (inode.size, inode.cut) = (content.len() as u64, None);
+    blocks::fill(state, ino, inode, 0..inode.size)?;
+    Ok(Ok(Vec::new()))
 }
 
 /// Appends to an open tail leave no holes.
@@ -403,7 +437,7 @@ fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result
     let last = runs::list(state, ino, at, at + 1, 1)?;
     // It may hold what an earlier crashed writer left, and others have read since.
     let keeps_unwritten = Rule::UnwrittenTails.holds(state)?
-        && !has_inline(state, ino)?
+        && !inline::has_bytes(state, ino)?
         && !planted!("takeover_frees_unwritten_tail");
     let has_content = |run: &Run| run.is_borrowed() || run.written || keeps_unwritten;
     let stays = inside && last.iter().any(has_content);
@@ -425,22 +459,12 @@ fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Resul
         let last = runs::list(state, ino, size / CHUNK_BYTES, size / CHUNK_BYTES + 1, 1)?;
         inode.cut = (inside && !last.is_empty()).then_some(size);
     }
-    let key = key::of_inode(Kind::Inline, ino);
-    if let Some(mut content) = state.get(&key)? {
-        let keep = usize::try_from(size).unwrap_or(usize::MAX);
-        if keep < content.len() {
-            content.truncate(keep);
-            state.put(&key, &content)?;
-        }
+    let keep = usize::try_from(size).unwrap_or(usize::MAX);
+    if let Some(content) = inline::get(state, ino)?.filter(|it| keep < it.len()) {
+        inline::put(state, ino, &content[..keep])?;
     }
     inode.size = size;
     Ok(())
-}
-
-/// Whether a file has inline bytes, which take precedence over chunk 0.
-pub(super) fn has_inline(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
-    let content = state.get(&key::of_inode(Kind::Inline, ino))?;
-    Ok(content.is_some_and(|it| !it.is_empty()))
 }
 
 /// A file's inline content. It has the written length, and the rest up to the file's size is zeros. A file keeps it until
@@ -453,7 +477,7 @@ pub(super) fn inline(
     if inode.kind != FileKind::Regular {
         return Ok(None);
     }
-    let content = state.get(&key::of_inode(Kind::Inline, ino))?;
+    let content = inline::get(state, ino)?;
     let empty = (inode.mapped == 0).then(Bytes::new);
     Ok(content.map(Bytes::from).or(empty))
 }

@@ -40,6 +40,7 @@ mod fences;
 pub mod garbage;
 mod home;
 pub mod inherited_reads;
+mod inline;
 mod inode;
 mod intent;
 mod invalidation;
@@ -91,7 +92,7 @@ pub use lock::delegated_to;
 use record::write;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
-pub use usage::inode_usage;
+pub use usage::{budgeted_inline_bytes, inode_usage};
 pub use volume_boundary::volume_of;
 
 /// The version of the records that tests encode by hand.

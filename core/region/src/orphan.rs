@@ -155,6 +155,6 @@ pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     xattr::drop_all(state, ino)?;
     lock::drop_all(state, ino)?;
     blocks::drop_all(state, ino)?;
-    state.delete(&key::of_inode(Kind::Inline, ino))?;
+    super::inline::delete(state, ino)?;
     inode::delete(state, ino)
 }

@@ -6,7 +6,7 @@ use polyfs_schema::footprint::StepKey;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::CHUNK_BYTES;
+use polyfs_schema::limits::{CHUNK_BYTES, SMALL_INLINE_BYTES_MAX};
 use polyfs_schema::records::key::Kind;
 use polyfs_schema::request::{ContentOp, MetaOp};
 use polyfs_schema::stored::Stored as _;
@@ -23,6 +23,16 @@ pub fn inode_usage(record: &[u8]) -> (VolumeId, Usage) {
         (inode.volume, inode.allocated())
     });
     (volume, Usage { bytes, files: 1 })
+}
+
+/// What a stored inode record takes of its region's [budget for inline files](polyfs_schema::inline::budget_bytes).
+#[must_use]
+pub fn budgeted_inline_bytes(record: &[u8]) -> u64 {
+    let chunkless = Inode::from_stored(record).ok().filter(|it| it.mapped == 0);
+    let bytes = chunkless.map(|it| it.allocated());
+    bytes
+        .filter(|it| *it > SMALL_INLINE_BYTES_MAX as u64)
+        .unwrap_or(0)
 }
 
 /// How much a command would add to a volume. A dry run gives the exact figure, and zero for a command that is a

@@ -36,6 +36,8 @@ impl Level {
     pub const STORED_PAGES: Self = Self(11);
     /// A data region's leader tells a mount to pace its copies beside other mounts' commits.
     pub const PACED_COPIES: Self = Self(11);
+    /// One entry empties and writes an inline file, which may have up to 32 KiB.
+    pub const INLINE_EDITS: Self = Self(11);
     /// Mounts follow a log of their own, whose leaders wake them when it grows.
     pub const MOUNT_LOGS: Self = Self(11);
     /// The raise to this level restricts each `.snapshots` to root, unless a declaration asks for it.

@@ -66,6 +66,7 @@ mod region {
     pub mod feed;
     pub mod footprint;
     pub mod header;
+    pub mod inline;
     pub mod lease;
     pub mod locks;
     pub mod meta;

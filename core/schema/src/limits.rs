@@ -104,8 +104,10 @@ pub const INTERRUPT_OUTAGE_EXIT: Duration = Duration::from_secs(10);
 
 /// The size of a chunk, the unit into which file content is divided.
 pub const CHUNK_BYTES: u64 = 1 << 20;
-/// A file of up to this many bytes is stored inline, with its inode.
-pub const INLINE_BYTES_MAX: usize = 4096;
+/// A file of up to this many bytes is stored inline, with its inode, on every volume and at every level.
+pub const SMALL_INLINE_BYTES_MAX: usize = 4096;
+/// A file of up to this many bytes may be stored inline (docs/design/inline-files.md).
+pub const INLINE_BYTES_MAX: usize = 32 << 10;
 /// The unit in which a file's allocated space is counted.
 pub const BLOCK_BYTES: u64 = 4096;
 /// The size of a page, the unit in which a chunk is stored.
@@ -224,8 +226,8 @@ const _: () = {
         "an entry fits one frame"
     );
     assert!(
-        INLINE_BYTES_MAX < BULK_BYTES_MIN,
-        "a recall never overtakes a grant with inline content"
+        INLINE_BYTES_MAX * PREFETCH_FILES_MAX <= FRAME_HEADER_BYTES_MAX / 2,
+        "prefetched grants fit one frame"
     );
     assert!(INLINE_BYTES_MAX <= XATTR_VALUE_BYTES_MAX);
     assert!(

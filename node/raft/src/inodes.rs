@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_region::inode_usage;
+use polyfs_region::{budgeted_inline_bytes, inode_usage};
 use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
@@ -77,6 +77,12 @@ impl<R: Runtime> GroupState<R> {
             .read(|tally| tally.volumes().map(|(_, usage)| usage.files).sum())
     }
 
+    /// Whether it has used up its budget for inline files, or has yet to count them.
+    #[must_use]
+    pub fn is_inline_full(&self) -> bool {
+        self.inode_counter().read(Tally::is_inline_full) != Some(false)
+    }
+
     /// The counter. The first call starts the scan.
     pub fn inode_counter(&self) -> &Arc<Inodes> {
         let was_begun = std::mem::replace(&mut self.inodes.0.lock().is_begun, true);
@@ -121,6 +127,7 @@ fn count<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<Tally, StoreEr
         };
         for (_, record) in &rows {
             tally.replace(None, Some(inode_usage(record)));
+            tally.replace_inline(0, budgeted_inline_bytes(record));
         }
         from.clone_from(last);
         from.push(0);

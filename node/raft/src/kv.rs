@@ -5,9 +5,9 @@
 use std::cell::{RefCell, RefMut};
 
 use bytes::Bytes;
-use polyfs_region::inode_usage;
 use polyfs_region::legacy::Rule;
 use polyfs_region::snapshot::old_pages::{OldChunk, PageMask};
+use polyfs_region::{budgeted_inline_bytes, inode_usage};
 use polyfs_replication::catch_up;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
@@ -142,6 +142,9 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             let before = self.get(key)?;
             self.inodes
                 .replace(before.as_deref().map(inode_usage), after.map(inode_usage));
+            let inline = |record: Option<&[u8]>| record.map_or(0, budgeted_inline_bytes);
+            self.inodes
+                .replace_inline(inline(before.as_deref()), inline(after));
             let decode = |bytes: Option<&[u8]>| Inode::from_stored(bytes?).ok();
             let content = |it: &Inode| (it.content, it.size, it.mapped, it.mtime);
             // The timeline relies on a lower bound of the ctime.

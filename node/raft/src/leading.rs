@@ -32,6 +32,8 @@ pub trait Leading: Send {
     fn set_receipts(&mut self, _has_receipts: bool) {}
     /// Reports the last index of each earlier term that the committed log is known to have.
     fn set_term_ends(&mut self, _ends: Vec<(u64, u64)>) {}
+    /// Reports whether the region has used up its budget for inline files.
+    fn set_inline_full(&mut self, _is_full: bool) {}
     /// Sets where quotas are looked up.
     fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
     /// Sets where absent sessions are looked up and demanded.

@@ -97,6 +97,10 @@ impl Leading for Leader {
         Self::poll_receipts(self)
     }
 
+    fn set_inline_full(&mut self, is_full: bool) {
+        Self::set_inline_full(self, is_full);
+    }
+
     fn set_round_trip(&mut self, round_trip: Duration) {
         Self::set_round_trip(self, round_trip);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::level::Levels;
+use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Outcome, RenameMode};
@@ -53,7 +54,7 @@ impl Program {
             directory: ROOT,
             logged_at: Vec::new(),
         };
-        for (file, len) in [(inline, 100), (file, 2 * PAGE)] {
+        for (file, len) in [(inline, 100), (file, INLINE_BYTES_MAX + PAGE)] {
             program.write(file, Some(0), len);
             program.call(calls::fsync(file.0, Some(file.1)));
         }
@@ -124,17 +125,21 @@ impl Program {
     }
 
     fn rewrite(&mut self, ino: Ino, len: usize) {
-        let flags = OpenFlags {
-            truncate: true,
-            ..OpenFlags::READ_WRITE
-        };
+        let flags = OpenFlags::READ_WRITE;
         let file = (ino, calls::opened(self.try_call(Call::Open { ino, flags })));
+        // This is how the kernel sends O_TRUNC.
+        self.call(calls::truncate(ino, 0));
         self.write(file, Some(0), len);
         self.close(file);
     }
 
-    fn append(&mut self, file: File) {
-        self.write(file, None, 100);
+    fn create_synced(&mut self, len: usize) {
+        let file = calls::created(self.try_call(calls::create(self.directory, "synced")));
+        self.append(file, len);
+    }
+
+    fn append(&mut self, file: File, len: usize) {
+        self.write(file, None, len);
         self.call(calls::fsync(file.0, Some(file.1)));
     }
 
@@ -190,7 +195,7 @@ fn close(it: &mut Program) {
 }
 
 fn append(it: &mut Program) {
-    it.append(it.file);
+    it.append(it.file, 100);
 }
 
 fn sqlite(it: &mut Program) {
@@ -213,14 +218,20 @@ const ROWS: &[Row] = &[
     ("close with a lock", lock, close, [1, 1, 1]),
     ("close after an unlock", |it| { lock(it); it.unlock(); }, close, [0, 0, 0]),
     ("close after a small write", |it| it.write(it.inline, None, 100), |it| it.close(it.inline), [1, 1, 1]),
-    ("rewrite 100 bytes with O_TRUNC", nothing, |it| it.rewrite(it.inline.0, 100), [2, 2, 2]),
+    ("rewrite 100 bytes with O_TRUNC", nothing, |it| it.rewrite(it.inline.0, 100), [1, 1, 1]),
+    ("rewrite 16 KiB with O_TRUNC", nothing, |it| it.rewrite(it.file.0, 4 * PAGE), [1, 1, 1]),
     // The truncation, the allocation, the data and the size.
-    ("rewrite 16 KiB with O_TRUNC", nothing, |it| it.rewrite(it.file.0, 4 * PAGE), [4, 4, 4]),
-    ("append to an inline file, fsync", nothing, |it| it.append(it.inline), [1, 1, 1]),
-    ("append, fsync", nothing, append, [2, 2, 2]),
+    ("rewrite 64 KiB with O_TRUNC", nothing, |it| it.rewrite(it.inline.0, 16 * PAGE), [4, 4, 4]),
+    ("create, write 16 KiB, fsync", nothing, |it| it.create_synced(4 * PAGE), [2, 2, 2]),
+    ("growth past 4 KiB, fsync", nothing, |it| it.append(it.inline, 2 * PAGE), [1, 1, 1]),
+    ("append to 8 KiB, fsync", |it| it.rewrite(it.inline.0, 2 * PAGE), |it| it.append(it.inline, 100), [1, 1, 1]),
+    // The allocation, the move and its commit, then the data and the size.
+    ("growth past 32 KiB, fsync", nothing, |it| it.append(it.inline, 8 * PAGE), [5, 5, 5]),
+    ("append to an inline file, fsync", nothing, |it| it.append(it.inline, 100), [1, 1, 1]),
+    ("append to a chunk, fsync", nothing, append, [2, 2, 2]),
     ("a further append, fsync", |it| (0..2).for_each(|_| append(it)), append, [1, 1, 1]),
-    // The journal's create, data, size and header, the database's pages, and the unlink. The locks are delegated by then.
-    ("SQLite with a rollback journal", |it| (0..3).for_each(|_| sqlite(it)), sqlite, [6, 6, 6]),
+    // The journal's create, content and header, the database's pages, and the unlink. The locks are delegated by then.
+    ("SQLite with a rollback journal", |it| (0..3).for_each(|_| sqlite(it)), sqlite, [5, 5, 5]),
 ];
 
 #[test]

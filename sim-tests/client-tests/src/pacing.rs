@@ -31,7 +31,7 @@ fn entries_per_chunk(level: Level, commits: usize, pause_ms: u64) -> [usize; 2] 
     });
     let log = calls::created(cluster.call(calls::create(ROOT, "log")));
     for _ in 0..commits {
-        let write = calls::write(log, Some(0), vec![7; 8192].into());
+        let write = calls::write(log, Some(0), vec![7; 40_960].into());
         cluster.call(write).unwrap();
         cluster.call(calls::fdatasync(log.0, None)).unwrap();
     }

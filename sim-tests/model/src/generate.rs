@@ -69,6 +69,7 @@ pub struct Workload {
     unpacking: Option<(Opened, Ino, u8)>,
     /// The rest of the current run of appends, if it makes any.
     appends: Option<VecDeque<Call>>,
+    rewrites: bool,
     /// The rest of the current tree walk, if it makes any.
     walk: Option<VecDeque<Call>>,
 }
@@ -88,6 +89,7 @@ impl Workload {
             unpacks: false,
             unpacking: None,
             appends: None,
+            rewrites: false,
             walk: None,
         }
     }
@@ -129,6 +131,13 @@ impl Workload {
             appends: appends.then(VecDeque::new),
             ..self
         }
+    }
+
+    /// If `rewrites`, often opens files with O_TRUNC, and appends enough that they outgrow their inline content.
+    #[must_use]
+    pub fn rewriting(self, rewrites: bool) -> Self {
+        let appends = self.appends.is_some() || rewrites;
+        Self { rewrites, ..self }.appending(appends)
     }
 
     /// If `walks`, reads the files that it lists, like `grep -r`.
@@ -249,10 +258,20 @@ impl Workload {
 
     fn append(&mut self, random: &mut impl Rng) -> Option<Call> {
         let calls = self.appends.as_mut()?;
+        let has_space = self.open.len() <= OPEN_MAX;
+        if self.rewrites && has_space && !self.files.is_empty() && random.random_ratio(1, 16) {
+            let ino = self.files[random.random_range(0..self.files.len())];
+            let flags = OpenFlags {
+                truncate: true,
+                ..OpenFlags::READ_WRITE
+            };
+            return Some(Call::Open { ino, flags });
+        }
+        let len_max = if self.rewrites { 16_000 } else { 3000 };
         if calls.is_empty() && !self.open.is_empty() && random.random_ratio(1, 8) {
             let (ino, handle, flags) = self.open[random.random_range(0..self.open.len())];
             for _ in (0..random.random_range(2..6)).filter(|_| flags.write) {
-                let len = random.random_range(1..3000);
+                let len = random.random_range(1..len_max);
                 calls.push_back(calls::write((ino, handle), None, bytes(random, len)));
                 calls.push_back(Call::Sync {
                     ino,

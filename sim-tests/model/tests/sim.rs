@@ -8,6 +8,7 @@ mod deferred;
 mod disk_cache;
 mod explain;
 mod feed;
+mod rewrites;
 mod shrink;
 mod snapshots;
 

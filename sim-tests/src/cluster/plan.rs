@@ -59,6 +59,9 @@ pub struct Plan {
     pub elastic: Option<usize>,
 }
 
+/// Workloads with this size limit also rewrite their files, and move them from inline content to chunks.
+pub(super) const REWRITTEN_SIZE_MAX: u64 = 20_000;
+
 impl Plan {
     /// Three nodes, a mount, and one fault, which hits a leader.
     #[must_use]
@@ -111,7 +114,7 @@ impl Plan {
             bulk: below(2) == 0,
             fills: below(4) == 0,
             work: Duration::from_secs(60),
-            size_max: [3_000, 20_000, 150_000][below(3)],
+            size_max: [3_000, REWRITTEN_SIZE_MAX, 150_000][below(3)],
             rounds: 3 + below(4),
             singly: false,
             mix: draw_mix(world),

@@ -42,6 +42,7 @@ use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::checkers::deletes;
+use super::plan::REWRITTEN_SIZE_MAX;
 use super::{Phase, Plan, Shared};
 use crate::workload::{Seat, User};
 
@@ -388,6 +389,7 @@ async fn work(
     let workload = Workload::new(root, plan.size_max)
         .of(plan.calls)
         .appending(plan.nodes >= 3)
+        .rewriting(plan.size_max == REWRITTEN_SIZE_MAX)
         .walking(plan.nodes.is_multiple_of(2));
     user.work(workload, &mut random).await;
 }

@@ -23,6 +23,7 @@ use polyfs_store::disk::{Dir as _, DiskError};
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
+use super::plan::REWRITTEN_SIZE_MAX;
 use super::programs::{client_config, small_store};
 use super::{Cluster, Fault, Phase, Plan, Shared};
 use crate::alarms::Alarms;
@@ -80,7 +81,8 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
         let cluster = Cluster::new(world.clone(), plan);
         let (shared, machine) = (&cluster.shared, &cluster.machines.nodes[0]);
         // Inline files, then chunks.
-        let size_max = [3_000, 20_000, 150_000][usize::try_from(world.random() % 3).expect("few")];
+        let size_max =
+            [3_000, REWRITTEN_SIZE_MAX, 150_000][usize::try_from(world.random() % 3).expect("few")];
         let of_program = shared.clone();
         machine.start(move |runtime| program(runtime, of_program.clone(), size_max));
         for cut in 1..=CUTS {
@@ -153,7 +155,7 @@ async fn program(runtime: SimRuntime, shared: Shared, size_max: u64) {
         std::future::pending::<()>().await;
     }
     let mut random = ChaCha8Rng::seed_from_u64(runtime.random());
-    let workload = Workload::new(root, size_max);
+    let workload = Workload::new(root, size_max).rewriting(size_max == REWRITTEN_SIZE_MAX);
     user.work(workload, &mut random).await;
 }
 

@@ -76,21 +76,22 @@ pub(super) struct Step {
     pub(super) synced: bool,
 }
 
-/// What the files hold at first, in bytes: one stays with its inode, the other has two pages and a part of one.
+/// What the files hold at first, in bytes: one stays with its inode, the other has eight pages and a part of one.
 pub(super) const SMALL_BYTES: usize = 100;
-pub(super) const LARGE_BYTES: usize = 12_000;
+pub(super) const LARGE_BYTES: usize = 36_000;
 
 /// Changes of content; each is tried with fsync and without.
 const CONTENT: &[Operation] = &[
     Write(Small, 20, 30),
     Write(Small, 100, 50),
-    // From the inode into a chunk.
-    Write(Small, 6_000, 500),
+    // Into several inline records, and from the inode into a chunk.
+    Write(Small, 100, 12_000),
+    Write(Small, 34_000, 500),
     Truncate(Small, 0),
     Truncate(Small, 9_000),
     // Parts of two pages, whose rest stays.
     Write(Large, 3_000, 3_000),
-    Write(Large, 12_000, 2_000),
+    Write(Large, 36_000, 2_000),
     // Long enough to be written once, to an extent.
     Write(Large, 0, 70_000),
     Truncate(Large, 5_000),

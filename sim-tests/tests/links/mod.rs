@@ -140,7 +140,7 @@ fn a_writer_pauses_at_most_800_ms_when_a_process_is_killed() {
     support::show_log();
     for seed in support::wanted(1..2) {
         let mut longest = Duration::ZERO;
-        for bytes in [4096, 8192] {
+        for bytes in [4096, 40_960] {
             let pause = World::run(seed, async move |world| {
                 let cluster = ShapedCluster::form(world, shape(1000, 1)).await;
                 cluster.kill_under_writes(bytes).await

@@ -119,7 +119,7 @@ async fn assert_equal(cluster: &Cluster) {
 fn a_returning_node_receives_and_stores_only_the_changed_pages() {
     once(async || {
         let (mut cluster, mount, _) = with_file(&pages(1, 8 * MIB)).await;
-        mount.write(mount.root, "old", &pages(2, 3 * PAGE)).await;
+        mount.write(mount.root, "old", &pages(2, 9 * PAGE)).await;
         wait(2).await;
         cluster.kill(3).await;
         for chunk in 0..4 {
@@ -172,7 +172,7 @@ fn a_transfer_resumes_after_a_power_cut_and_under_another_leader() {
 #[test]
 fn a_merge_is_completed_after_a_power_cut() {
     once(async || {
-        let (mut cluster, mount, group) = with_file(&pages(1, 2 * PAGE)).await;
+        let (mut cluster, mount, group) = with_file(&pages(1, 9 * PAGE)).await;
         cluster.kill(3).await;
         let page = pages(2, PAGE);
         for chunk in 0..512 {
@@ -196,7 +196,7 @@ fn a_merge_is_completed_after_a_power_cut() {
 #[test]
 fn the_children_of_a_missed_split_keep_their_data() {
     once(async || {
-        let (mut cluster, mount, _) = with_file(&pages(1, 2 * PAGE)).await;
+        let (mut cluster, mount, _) = with_file(&pages(1, 9 * PAGE)).await;
         for file in 0..24 {
             mount
                 .write(mount.root, &file.to_string(), &pages(file, MIB / 2))
@@ -348,7 +348,7 @@ fn three_damaged_replicas_repair_each_other() {
 #[test]
 fn a_page_is_not_repaired_from_a_peer_that_has_an_older_version() {
     once(async || {
-        let (cluster, mount, group) = with_file(&pages(1, 2 * PAGE)).await;
+        let (cluster, mount, group) = with_file(&pages(1, 9 * PAGE)).await;
         let leader = replica(&cluster, cluster.leader(group).unwrap(), group);
         leader.rouse().await;
         let target = replica(&cluster, 3, group).id().0;

@@ -35,7 +35,11 @@ fn replicas_are_equal_under_write_load() {
         let load = async {
             for number in (0..u64::MAX).take_while(|_| !is_done.get()) {
                 mount
-                    .write(mount.root, &format!("f{number}"), &[7; 20_000])
+                    .write(
+                        mount.root,
+                        &format!("f{number}"),
+                        &vec![7; [20_000, 40_000][usize::from(number % 2 == 1)]],
+                    )
                     .await;
                 time::sleep(Duration::from_millis(4)).await;
             }

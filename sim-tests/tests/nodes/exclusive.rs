@@ -30,7 +30,7 @@ use crate::nodes::support::{each, once, seeds, time};
 const VOLUME: &str = "db";
 const LOG: &str = "log";
 /// Too large to be stored with the inode, so that data regions take part.
-const RECORD_BYTES: usize = 5000;
+const RECORD_BYTES: usize = 9000;
 const PAUSE: Duration = Duration::from_millis(300);
 /// From a writer's failure to its successor's mount, unless the master fails too.
 const TAKEOVER_MAX: Duration = Duration::from_secs(15);

@@ -45,7 +45,7 @@ impl Writer {
         while !stop.load(Ordering::Acquire) {
             let begin = Instant::now();
             let name = format!("{} {written}", self.label);
-            let content = vec![7; if written % 2 == 0 { 100 } else { 10_000 }];
+            let content = vec![7; if written % 2 == 0 { 100 } else { 40_000 }];
             self.mount.write(self.dir, &name, &content).await;
             self.mount.append_shared(self.dir, "shared", b"x").await;
             longest = longest.max(begin.elapsed());

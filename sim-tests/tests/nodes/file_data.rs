@@ -142,7 +142,7 @@ fn a_settled_chunk_is_rewritten_beside_a_database_and_a_slightly_fragmented_one_
     once(async || {
         let cluster = Cluster::bootstrap(2).await;
         let (mount, content) = (cluster.mount(1).await, noise(MIB));
-        let busy = create(&mount, "busy", &content[..8192]).await;
+        let busy = create(&mount, "busy", &content[..40_960]).await;
         for (name, overwrites) in [("aged", 40), ("young", 20)] {
             let file = create(&mount, name, &content).await;
             for offset in (0..overwrites).map(|it| it * 16_384) {

@@ -57,7 +57,7 @@ async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
             victim: None,
         };
         mount
-            .write(&format!("{name}-{}", rounds % 7), &vec![3; 9000])
+            .write(&format!("{name}-{}", rounds % 7), &vec![3; 39_000])
             .await;
         let ino = mount
             .make(from, &format!("f{}", rounds % 5), FileKind::Fifo)

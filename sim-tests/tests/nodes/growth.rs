@@ -17,7 +17,7 @@ use crate::nodes::support::{disk, each, once, time};
 
 /// The content of a numbered file: inline for some numbers, in chunks for others.
 fn content(number: usize) -> Vec<u8> {
-    let bytes = [10, 5_000, 70_000, 1_300_000][number % 4];
+    let bytes = [10, 15_000, 70_000, 1_300_000][number % 4];
     let fill = u8::try_from(number % 250 + 1).expect("small");
     vec![fill; bytes]
 }

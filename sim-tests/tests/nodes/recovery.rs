@@ -155,12 +155,12 @@ async fn grown(seed: u64, nodes: u64) -> Cluster {
     cluster
 }
 
-/// Writes a directory for each number, with an inline file, one whose payload is in the log, and one in an extent.
+/// Writes a directory for each number, with two inline files, one whose payload is in the log, and one in an extent.
 async fn fill(cluster: &Cluster, node: u64, numbers: std::ops::Range<u8>) -> Files {
     let (mount, mut files) = (cluster.mount(node).await, Files::new());
     for number in numbers {
         let dir = mount.make_dir(&format!("d{number}")).await;
-        for size in [100, 9000, 70_000] {
+        for size in [100, 9000, 39_000, 70_000] {
             mount
                 .write(dir, &format!("f{size}"), &vec![number; size])
                 .await;
@@ -385,7 +385,8 @@ fn salvage_takes_a_damaged_page_from_another_replica_or_names_it() {
     once(async || {
         let mut cluster = grown(5, 3).await;
         let mount = cluster.mount(1).await;
-        let content = [[1; 4096], [2; 4096], [3; 4096]].concat();
+        let rest = vec![3; 8 * 4096];
+        let content = [&[1; 4096][..], &[2; 4096], &rest].concat();
         mount.write(mount.root, "f", &content).await;
         pause(10).await;
         kill_all(&mut cluster).await;
@@ -405,7 +406,7 @@ fn salvage_takes_a_damaged_page_from_another_replica_or_names_it() {
             one.missing,
             ["default/f: bytes 4096..8192: no replica has an intact copy"]
         );
-        assert!(one.files["/f"] == [[1; 4096], [0; 4096], [3; 4096]].concat());
+        assert!(one.files["/f"] == [&[1; 4096][..], &[0; 4096], &rest].concat());
     });
 }
 
@@ -414,14 +415,14 @@ fn salvage_names_an_open_tail_unless_it_has_a_quorum() {
     once(async || {
         let mut cluster = grown(1, 3).await;
         let mount = cluster.mount(1).await;
-        mount.write(mount.root, "f", &[7; 5000]).await;
+        mount.write(mount.root, "f", &vec![7; 35_000]).await;
         let file = lost_chunks::File::open_in(mount).await;
-        for frame in 1..5 {
+        for frame in 7..11 {
             file.write(frame * 5000, &[7; 5000]).await.unwrap();
         }
         kill_all(&mut cluster).await;
         let all = salvage(&dirs(&cluster, &[1, 2, 3]));
-        assert!(all.missing.is_empty() && all.files["/f"] == [7; 25_000]);
+        assert!(all.missing.is_empty() && all.files["/f"] == vec![7; 55_000]);
         let missing = salvage(&dirs(&cluster, &[2])).missing.join("\n");
         assert!(
             missing.starts_with("default/f: any appends after byte"),

@@ -26,9 +26,9 @@ fn a_scrub_keeps_to_its_rate_and_resumes_after_a_power_cut() {
     once(async || {
         let mut cluster = Cluster::bootstrap(1).await;
         let mount = cluster.mount(1).await;
-        for number in 0..100 {
+        for number in 0..50 {
             mount
-                .write(mount.root, &format!("f{number}"), &[7; 20_480])
+                .write(mount.root, &format!("f{number}"), &vec![7; 40_960])
                 .await;
         }
         wait(5).await;

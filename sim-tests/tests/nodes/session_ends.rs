@@ -40,7 +40,7 @@ async fn used_cluster(levels: Levels, files: usize) -> (Cluster, Mount) {
     let mount = cluster.mount(master(&cluster)).await;
     for number in 0..files {
         mount
-            .write(mount.root, &number.to_string(), &[1; 20_000])
+            .write(mount.root, &number.to_string(), &vec![1; 40_000])
             .await;
     }
     time::sleep(Duration::from_secs(60)).await;

@@ -112,8 +112,9 @@ async fn fill(mount: &Mount) -> Files {
     for (name, written, size) in [
         ("empty", 0, 0),
         ("inline", 100, 100),
+        ("large inline", 20_000, 20_000),
         ("chunks", 1_100_000, 1_100_000),
-        ("truncated", 9000, 5000),
+        ("truncated", 39_000, 5000),
         ("padded", 5000, 6000),
         ("sparse", 5000, 1_100_000),
         ("preallocated", 5000, 1_100_000),
@@ -213,7 +214,7 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
         for name in ["in-page", "new-pages", "regrown", "gap"] {
-            writer.write(writer.root, name, &[7; 9000]).await;
+            writer.write(writer.root, name, &vec![7; 39_000]).await;
         }
         writer.overwrite("gap", 100, &[0; 100]).await;
         writer.write(writer.root, "hole", &[7; 8192]).await;
@@ -232,11 +233,13 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         machine.clock().set_wall_skew(-skew);
         writer.overwrite("hole", 20_000, &[8; 10]).await;
         writer.overwrite("gap", 100, &[8; 100]).await;
-        writer.overwrite("in-page", 9000, &[8; 10]).await;
-        writer.overwrite("new-pages", 9000, &[8; 9000]).await;
+        writer.overwrite("in-page", 39_000, &[8; 10]).await;
+        writer
+            .overwrite("new-pages", 39_000, &vec![8; 39_000])
+            .await;
         truncate(&writer, "regrown", 5000).await;
         truncate(&writer, "regrown", 8000).await;
-        writer.write(writer.root, "new", &[8; 9000]).await;
+        writer.write(writer.root, "new", &vec![8; 39_000]).await;
         pause(4).await;
         cluster.kill(1).await;
         for _ in 0..2 {
@@ -283,7 +286,7 @@ fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
         let files = fill(&writer).await;
         for number in 0..AT_REST_SECONDS * 8 {
             writer
-                .write(writer.root, &format!("f{number}"), &[9; 5000])
+                .write(writer.root, &format!("f{number}"), &vec![9; 35_000])
                 .await;
             time::sleep(Duration::from_millis(100)).await;
         }
@@ -305,7 +308,7 @@ fn hibernated_replicas_prove_what_they_have_and_no_more() {
         let mut files = fill(&writer).await;
         let gaps = Vec::from_iter((0..8).map(|number| format!("gap {number}")));
         for name in &gaps {
-            writer.write(writer.root, name, &[7; 9000]).await;
+            writer.write(writer.root, name, &vec![7; 39_000]).await;
             writer.overwrite(name, 100, &[0; 100]).await;
         }
         pause(60).await;
@@ -369,7 +372,9 @@ fn a_node_lists_every_hibernated_replica_whose_log_has_grown() {
         assert!(before.woken.is_none() && before.hibernated.len() > 8);
         assert_eq!(ask(Some(before.position)).await.woken, Some(vec![]));
         for number in 0..20 {
-            writer.write(dir, &format!("{number}"), &[1; 9000]).await;
+            writer
+                .write(dir, &format!("{number}"), &vec![1; 39_000])
+                .await;
         }
         pause(60).await;
         let after = ask(Some(before.position)).await;

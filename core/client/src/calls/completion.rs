@@ -122,6 +122,9 @@ pub(crate) fn finish(
     }
     parts.metadata.views.changed(&retired.affected, last);
     if let Answer::Meta(Ok(reply)) = &answer {
+        if let Some(route) = &route {
+            parts.regions.note_inline_budget(route);
+        }
         parts.metadata.hints.learn_reply(reply);
         sharing::on_response(parts, &retired.body, retired.submitted, reply);
         if let MetaReply::Inode { attr, .. } = reply

@@ -15,6 +15,7 @@ use super::ownership;
 use super::state::{Deferral, Miss};
 use crate::content::state::context::ContentContext;
 use crate::content::state::deferred_files;
+use crate::content::write_back::inline;
 
 #[expect(
     clippy::wildcard_enum_match_arm,
@@ -148,9 +149,12 @@ fn append(
     if !is_plain {
         return Err(Miss::Ordinary);
     }
+    let inline_max = inline::bytes_max(cx, attr, 0);
     layer.check_space(cx)?;
     let time = layer.stamp(cx);
-    layer.inodes.append(ino, data, time, cx.env.now.mono);
+    layer
+        .inodes
+        .append(ino, data, (time, cx.env.now.mono), inline_max);
     cx.metadata.views.invalidate_kernel_attr(ino);
     deferred_files::set_unsaved(cx.files, ino, true);
     Ok(Reply::Written(

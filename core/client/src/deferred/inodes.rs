@@ -7,7 +7,7 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{
     Attr, FileKind, MODE_ALL, MODE_SGID, NewInode, SetAttr, SetTime, without_set_id,
 };
-use polyfs_schema::limits::{BLOCK_BYTES, INLINE_BYTES_MAX};
+use polyfs_schema::limits::BLOCK_BYTES;
 use polyfs_schema::place::{Bucket, Ino, Place, Salt};
 use polyfs_schema::time::{Instant, Timestamp};
 
@@ -119,6 +119,16 @@ impl Inode {
     }
 }
 
+/// The storage of a new file of `size` bytes, if those up to `inline_max` are inline.
+const fn allocated(size: usize, inline_max: usize) -> u64 {
+    let unit = if size <= inline_max {
+        SECTOR_BYTES
+    } else {
+        BLOCK_BYTES
+    };
+    (size as u64).next_multiple_of(unit)
+}
+
 /// A new file's content before it enters the queue.
 #[derive(Debug)]
 struct Buffer {
@@ -196,7 +206,13 @@ impl Inodes {
         old.map(|(ino, _)| *ino).collect()
     }
 
-    pub(super) fn append(&mut self, ino: Ino, data: &[u8], time: Timestamp, since: Instant) {
+    pub(super) fn append(
+        &mut self,
+        ino: Ino,
+        data: &[u8],
+        (time, since): (Timestamp, Instant),
+        inline_max: usize,
+    ) {
         let Some(Inode { attr, .. }) = self.owned.get_mut(&ino) else {
             return;
         };
@@ -206,23 +222,23 @@ impl Inodes {
         });
         buffer.data.extend_from_slice(data);
         self.buffered_bytes += data.len();
-        let unit = if buffer.data.len() <= INLINE_BYTES_MAX {
-            SECTOR_BYTES
-        } else {
-            BLOCK_BYTES
-        };
         attr.size = buffer.data.len() as u64;
-        attr.allocated = attr.size.next_multiple_of(unit);
+        attr.allocated = allocated(buffer.data.len(), inline_max);
         (attr.mtime, attr.ctime) = (time, time);
     }
 
     /// Ends a file's buffering. Returns its content and the time of the last write.
-    pub(super) fn take_buffer(&mut self, ino: Ino) -> Option<(Bytes, Timestamp)> {
+    pub(super) fn take_buffer(
+        &mut self,
+        ino: Ino,
+        inline_max: usize,
+    ) -> Option<(Bytes, Timestamp)> {
         let data = Bytes::from(self.buffers.remove(&ino)?.data.into_boxed_slice());
         self.buffered_bytes -= data.len();
         let mut inode = self.remove(ino)?;
         let mtime = inode.attr.mtime;
-        inode.attr.change += if data.len() <= INLINE_BYTES_MAX { 1 } else { 2 };
+        inode.attr.change += if data.len() <= inline_max { 1 } else { 2 };
+        inode.attr.allocated = allocated(data.len(), inline_max);
         (inode.is_writable, inode.content) = (false, Some(data.clone()));
         self.insert(inode);
         Some((data, mtime))

@@ -8,7 +8,8 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::deferred::{AcquiredDir, Change, DeferredOp, DirLease, TimedChange};
-use polyfs_schema::limits::INLINE_BYTES_MAX;
+use polyfs_schema::inline::InlineEdit;
+use polyfs_schema::limits::SMALL_INLINE_BYTES_MAX;
 use polyfs_schema::place::{Bucket, Ino, Places};
 use polyfs_schema::request::{ContentEffects, ContentOp, MetaOp, RequestBody, Space};
 use polyfs_schema::time::{Instant, Timestamp};
@@ -19,6 +20,7 @@ use super::queue::inodes_of;
 use super::state::{Deferral, Miss};
 use crate::content::state::context::ContentContext;
 use crate::content::state::deferred_files;
+use crate::content::write_back::inline;
 use crate::metadata::cache::keeps_xattrs;
 use crate::metadata::views::ViewKey;
 use crate::port::CallId;
@@ -219,7 +221,10 @@ pub(super) fn enqueue(
 
 /// Moves a new file's buffered content into the queue. Later writes take the ordinary path.
 pub(super) fn seal(layer: &mut Deferral, cx: &mut ContentContext<'_>, ino: Ino) {
-    let Some((content, mtime)) = layer.inodes.take_buffer(ino) else {
+    let Some(inline_max) = layer.attr(ino).map(|it| inline::bytes_max(cx, it, 0)) else {
+        return;
+    };
+    let Some((content, mtime)) = layer.inodes.take_buffer(ino, inline_max) else {
         return;
     };
     let size = content.len() as u64;
@@ -242,8 +247,12 @@ pub(super) fn seal(layer: &mut Deferral, cx: &mut ContentContext<'_>, ino: Ino) 
             },
         );
     };
-    if content.len() <= INLINE_BYTES_MAX {
+    if content.len() <= SMALL_INLINE_BYTES_MAX {
         return push(ContentOp::WriteInline { content, mtime }, &[]);
+    }
+    if content.len() <= inline_max {
+        let edit = InlineEdit::replacing(content, mtime);
+        return push(ContentOp::EditInline(edit), &[]);
     }
     push(
         ContentOp::Allocate {

@@ -91,11 +91,8 @@ fn bytes_of(change: &Change) -> usize {
         Change::Make { name, new, .. } => name.len() + new.target.len(),
         Change::Remove { name, .. } | Change::Link { name, .. } => name.len(),
         Change::Rename { name, to_name, .. } => name.len() + to_name.len(),
-        Change::Content {
-            change: ContentOp::WriteInline { content, .. },
-            ..
-        } => content.len(),
-        Change::SetAttr { .. } | Change::Content { .. } => 0,
+        Change::Content { change, .. } => change.inline_bytes(),
+        Change::SetAttr { .. } => 0,
     };
     CHANGE_BYTES + variable
 }

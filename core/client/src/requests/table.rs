@@ -15,7 +15,7 @@ use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody, SlotUse, Space};
+use polyfs_schema::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, SlotUse, Space};
 use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalReplicas;
@@ -220,6 +220,17 @@ impl Requests {
     /// The limit on dirty bytes that follows from the measured commit rate.
     pub(crate) fn buffer_limit(&self) -> usize {
         self.writes.buffer_limit()
+    }
+
+    /// The inline content that open write-backs carry.
+    pub(crate) fn inline_bytes(&self) -> usize {
+        let edits = self.open.values().filter_map(|it| {
+            let RequestBody::MetaOp(op) = &it.body else {
+                return None;
+            };
+            op.content_change()
+        });
+        edits.map(ContentOp::inline_bytes).sum()
     }
 
     /// Whether writes are waiting for the window.

@@ -177,7 +177,12 @@ pub(crate) fn on_reply(parts: &mut Parts, id: CallId, outcome: &mut Outcome) {
             let programs = &mut parts.programs;
             (programs.files).note_own(&programs.machine, attr.ino, attr.ctime);
         }
-        (Effect::Open(_, _), Ok(Reply::Opened(handle))) => on_opened(parts, *handle, program),
+        (Effect::Open(ino, truncates), Ok(Reply::Opened(handle))) => {
+            on_opened(parts, *handle, program);
+            if truncates {
+                on_written(parts, ino, program);
+            }
+        }
         (Effect::Create(dir, writes), Ok(Reply::Attr(attr) | Reply::Created(attr, _))) => {
             let programs = &mut parts.programs;
             (programs.files).add(&programs.machine, attr.ino, Some(dir), attr.btime);

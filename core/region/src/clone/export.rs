@@ -20,7 +20,7 @@ use polyfs_schema::stored::Stored as _;
 
 use super::bases;
 use crate::snapshot::old_records::SnapshotView;
-use crate::{entry, inode, runs, xattr};
+use crate::{entry, inline, inode, runs, xattr};
 
 /// The most entries in a page, which becomes one log entry.
 const ENTRIES_MAX: usize = 256;
@@ -131,9 +131,7 @@ fn image(
         return Ok(None);
     };
     let blocks = core::mem::take(&mut inode.blocks);
-    let inline = state
-        .get(&key::of_inode(Kind::Inline, ino))?
-        .unwrap_or_default();
+    let inline = inline::get(state, ino)?.unwrap_or_default();
     let mut xattrs = Vec::new();
     for name in xattr::names(state, ino)? {
         xattrs.extend(xattr::get(state, ino, &name)?.map(|value| (name, value)));

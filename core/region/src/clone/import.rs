@@ -12,7 +12,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::records::key::{self, Kind};
+use polyfs_schema::records::key;
 use polyfs_schema::request::MetaReply;
 use polyfs_schema::volume::{BORROWED_CHANGE, chunk_version};
 
@@ -169,7 +169,7 @@ fn create(
         ..image.inode.clone()
     };
     if !image.inline.is_empty() {
-        state.put(&key::of_inode(Kind::Inline, ino), &image.inline)?;
+        crate::inline::put(state, ino, &image.inline)?;
     }
     for (name, value) in &image.xattrs {
         state.put(&key::xattr(ino, name), value)?;

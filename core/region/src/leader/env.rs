@@ -56,6 +56,8 @@ pub(super) struct Env {
     /// The longest round trip to another replica.
     pub(super) round_trip: Duration,
     pub(super) is_disk_full: bool,
+    /// The region has used up its budget for inline files.
+    pub(super) is_inline_full: bool,
     pub(super) absent: Option<Arc<dyn AbsentSessions>>,
     /// At the last request of a mount whose clock was far ahead of this leader's, the region's clock was too.
     is_clock_behind: bool,
@@ -86,6 +88,7 @@ impl Env {
             position: None,
             round_trip: Duration::ZERO,
             is_disk_full: false,
+            is_inline_full: false,
             absent: None,
             is_clock_behind: false,
             jobs: SortedMap::new(),
@@ -260,7 +263,8 @@ impl Env {
         self.source_reads.push_back((token, read));
     }
 
-    /// Responds to a request. A successful write also gets the log position, for later reads from other replicas.
+    /// Responds to a request. A successful write also gets the log position, for later reads from other replicas. A byte
+    /// after a metadata response tells the mount that the budget for inline files is used up.
     pub(super) fn respond(&mut self, asker: Asker, answer: Answer) {
         self.respond_with_pace(asker, answer, false);
     }
@@ -272,6 +276,9 @@ impl Env {
         if let (Some(position), Answer::Data(Ok(_))) = (self.position, &answer) {
             payload = polyfs_schema::codec::encode(&position);
             payload.extend((wants_pace && self.level >= Level::PACED_COPIES).then_some(1));
+        } else if matches!(answer, Answer::Meta(Ok(_)) | Answer::Viewed(..)) {
+            // Every grant has it, so a mount knows before it writes.
+            payload.extend((self.is_inline_full && self.level >= Level::INLINE_EDITS).then_some(1));
         }
         self.respond_with_payload(asker, answer, payload.into());
     }

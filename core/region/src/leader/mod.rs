@@ -158,6 +158,11 @@ impl Leader {
         self.parts.uncommitted.term_ends = ends;
     }
 
+    /// Reports whether the region has used up its budget for inline files. Mounts then write larger files to chunks.
+    pub const fn set_inline_full(&mut self, is_full: bool) {
+        self.env.is_inline_full = is_full;
+    }
+
     /// Enforces the quotas that `source` reports.
     pub fn set_quotas(&mut self, source: Arc<dyn QuotaSource>) {
         self.parts.quota.set_source(source);

@@ -10,7 +10,7 @@ use polyfs_schema::command::{Command, CommandBody};
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CALL_DEADLINE;
-use polyfs_schema::request::{ContentOp, MetaOp, SlotUse};
+use polyfs_schema::request::{ContentOp, SlotUse};
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{Allowance, QuotaSource, Usage};
 
@@ -86,14 +86,7 @@ impl QuotaGate {
         let Some(volume) = volume_boundary::volume_of_op(state, op)? else {
             return FREE;
         };
-        let change =
-            if let MetaOp::Content { change, .. } | MetaOp::TrackedContent { change, .. } = op {
-                Some(change)
-            } else if let MetaOp::Batch(batch) = op {
-                Some(&batch.change)
-            } else {
-                None
-            };
+        let change = op.content_change();
         match source.allowance(volume) {
             _ if !footprint.creates && matches!(change, Some(ContentOp::CloseTail { .. })) => FREE,
             Allowance::Unlimited => FREE,

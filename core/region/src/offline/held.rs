@@ -13,7 +13,7 @@ use polyfs_schema::request::ChunkName;
 
 use super::{Extract, Scan, chunk_in, ino_in};
 use crate::erasure::sealed;
-use crate::{content, runs};
+use crate::{inline, runs};
 
 pub(super) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == polyfs_schema::limits::PAGE_BYTES);
@@ -94,8 +94,7 @@ fn visit_files_without_inline(
     let mut scan = Scan::of(Kind::Run, Places::ALL);
     while let Some((key, value)) = scan.next(state)? {
         let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
-        if run.first == 0 && !run.written && !run.is_borrowed() && !content::has_inline(state, ino)?
-        {
+        if run.first == 0 && !run.written && !run.is_borrowed() && !inline::has_bytes(state, ino)? {
             sink(no_inline_key(ino), Vec::new())?;
         }
     }

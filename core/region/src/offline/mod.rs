@@ -74,9 +74,7 @@ pub fn inode(state: &dyn KvRead, ino: Ino) -> Result<Option<InodeRecord>, KvErro
     }
     Ok(Some(InodeRecord {
         attr: inode::attr(state, record::descriptor(state)?.places, ino, &stored)?,
-        inline: state
-            .get(&key::of_inode(Kind::Inline, ino))?
-            .unwrap_or_default(),
+        inline: crate::inline::get(state, ino)?.unwrap_or_default(),
         xattrs,
     }))
 }

@@ -306,6 +306,7 @@ const fn needs_space(change: &ContentOp) -> bool {
         | ContentOp::AllocateRanges { .. }
         | ContentOp::WriteInline { .. }
         | ContentOp::ToChunks => true,
+        ContentOp::EditInline(edit) => edit.size > 0,
         // A commit only records data that is already stored.
         ContentOp::Commit { .. }
         | ContentOp::Times { .. }

@@ -272,7 +272,7 @@ pub enum ContentOp {
     },
     /// Raises mtime and ctime to the time of overwrites that are already committed.
     Times { mtime: Timestamp },
-    /// The whole content, at most `limits::INLINE_BYTES_MAX` bytes, of a file that has no chunks.
+    /// The whole content, at most `limits::SMALL_INLINE_BYTES_MAX` bytes, of a file that has no chunks.
     WriteInline { content: Bytes, mtime: Timestamp },
     /// Drops the inline content and marks chunk 0 written, after the client has copied the content there.
     ToChunks,
@@ -293,6 +293,36 @@ pub enum ContentOp {
     CloseTail { size: u64, mtime: Timestamp },
     /// A [`Self::Allocate`] without a size for each range, as first and count. They ascend and are disjoint. Level 9.
     AllocateRanges { ranges: Vec<(u64, u64)> },
+    /// Commits a truncation to zero, writes, the size and mtime together. It succeeds [`Self::WriteInline`]. Level 11.
+    EditInline(crate::inline::InlineEdit),
+}
+
+impl MetaOp {
+    /// The change of content that it makes, unless that is deferred.
+    #[must_use]
+    pub fn content_change(&self) -> Option<&ContentOp> {
+        if let Self::Content { change, .. } | Self::TrackedContent { change, .. } = self {
+            Some(change)
+        } else if let Self::Batch(batch) = self {
+            Some(&batch.change)
+        } else {
+            None
+        }
+    }
+}
+
+impl ContentOp {
+    /// The bytes of file content that it carries.
+    #[must_use]
+    pub fn inline_bytes(&self) -> usize {
+        if let Self::EditInline(edit) = self {
+            edit.parts.iter().map(|(_, part)| part.len()).sum()
+        } else if let Self::WriteInline { content, .. } = self {
+            content.len()
+        } else {
+            0
+        }
+    }
 }
 
 /// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.

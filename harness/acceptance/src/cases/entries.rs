@@ -73,7 +73,7 @@ fn run_sqlite(context: &Context) -> Result<Measurement> {
 }
 
 fn run(context: &Context) -> Result<Measurement> {
-    // As in a source tree, half of the files fit inline.
+    // As in a source tree, most of the files fit inline.
     let sizes = [300, 9000, 3000, 40_000].into_iter().cycle();
     for (number, size) in (0..FILES).zip(sizes) {
         let directory = context.scratch.join(format!("tree/{}", number / 50));

@@ -75,6 +75,7 @@ impl<R: Runtime> Driver<R> {
         let now = self.runtime.now();
         leading.set_disk_full(self.replica.state().reserve_only());
         leading.set_receipts(!self.is_data_region() && receipts::are_useful(&self.replica));
+        leading.set_inline_full(self.replica.state().is_inline_full());
         // A transaction lives for 32 of these, which then covers its commits.
         leading.set_round_trip(self.replica.round_trip() + self.replica.allowance().commit() / 8);
         let level = leading.update_level(self.links.gate().level().unwrap_or(Level::BASE));

@@ -22,7 +22,9 @@ impl Cluster {
     }
 
     pub(crate) fn inline(&self, ino: Ino) -> Option<Bytes> {
-        self.record(Kind::Inline, ino).map(Bytes::from)
+        let state = &self.regions[&self.group_at(Space::Meta, ino.place())].state;
+        let record = polyfs_region::offline::inode(state, ino).unwrap()?;
+        self.record(Kind::Inline, ino).map(|_| record.inline.into())
     }
 
     pub(crate) fn locks(&self, ino: Ino) -> LockRecord {

@@ -69,6 +69,31 @@ fn start() -> (Cluster, Ino) {
     (cluster, dir)
 }
 
+#[test]
+fn small_files_need_no_data_entry_and_no_batch_of_their_own() {
+    let mut cluster = deferring(Level::INLINE_EDITS);
+    let dir = make(&mut cluster, ROOT, "dir", FileKind::Directory);
+    sync(&mut cluster, dir).unwrap();
+    cluster.trace.clear();
+    let file = create(&mut cluster, dir, "synced", OpenFlags::READ_WRITE);
+    append(&mut cluster, file, 16 << 10).unwrap();
+    sync(&mut cluster, file.0).unwrap();
+    assert_eq!(cluster.trace.entries.len(), 1, "create, write and fsync");
+    cluster.trace.clear();
+    // As rsync does. The batches double from 16 to 256 KiB.
+    let mut last = file.0;
+    for number in 0..100 {
+        last = put(&mut cluster, dir, "temporary", 10_000);
+        let to = (dir, &*format!("f{number}"));
+        let rename = calls::rename((dir, "temporary"), to, RenameMode::Replace);
+        cluster.call(rename).unwrap();
+    }
+    sync(&mut cluster, dir).unwrap();
+    let entries = cluster.trace.entries.len();
+    assert_eq!((entries, cluster.trace.meta_entries()), (7, 7));
+    assert_content(&mut cluster, 1, last, 10_000);
+}
+
 fn lookup(cluster: &mut Cluster, mount: usize, dir: Ino, name: &str) -> Outcome {
     cluster.call_on(
         mount,

@@ -38,7 +38,7 @@ fn a_small_file_is_one_entry_and_fsync_awaits_it() {
 /// A predicted fdatasync writes the data without the mtime. An fsync that arrives then must wait for both.
 #[test]
 fn fsync_during_a_predicted_fdatasync_waits_for_the_mtime() {
-    let (mut net, file) = with_content(1, 7, &[1; 9000]);
+    let (mut net, file) = with_content(1, 7, &[1; 39_000]);
     for round in 2..12 {
         net.pass(TIMES_BEHIND * 3);
         write(&mut net, 0, file, 1000, &[round; 100]);
@@ -58,7 +58,7 @@ fn fsync_during_a_predicted_fdatasync_waits_for_the_mtime() {
 /// Such an fsync fails if the data is lost, whatever happens to the mtime.
 #[test]
 fn fsync_fails_if_the_data_in_flight_is_lost() {
-    let (mut net, file) = with_content(1, 8, &[1; 9000]);
+    let (mut net, file) = with_content(1, 8, &[1; 39_000]);
     net.pass(TIMES_BEHIND * 3);
     write(&mut net, 0, file, 1000, &[9; 100]);
     let call = calls::fdatasync(file.0, None);
@@ -81,7 +81,7 @@ fn fsync_fails_if_the_data_in_flight_is_lost() {
 
 #[test]
 fn a_predicted_sync_starts_write_back_early() {
-    let (mut net, file) = with_content(1, 6, &[1; 9000]);
+    let (mut net, file) = with_content(1, 6, &[1; 39_000]);
     for round in 2..12 {
         write(&mut net, 0, file, 1000, &[round; 100]);
         sync(&mut net, 0, file.0);
@@ -392,8 +392,8 @@ fn a_capability_set_after_a_write_outlives_that_write() {
 /// A read overlays the response with the data that is dirty when it ends. Data saved meanwhile could be in neither.
 #[test]
 fn write_back_waits_for_reads_under_way() {
-    let (mut net, file) = with_content(1, 14, &[1; 9000]);
-    let reading = net.start(calls::read(file, 0, 9000));
+    let (mut net, file) = with_content(1, 14, &[1; 39_000]);
+    let reading = net.start(calls::read(file, 0, 39_000));
     let asked = net.network.requests_in_flight();
     write(&mut net, 0, file, 1000, &[2; 100]);
     let syncing = start_sync(&mut net, file.0);
@@ -406,15 +406,15 @@ fn write_back_waits_for_reads_under_way() {
     let Ok(Reply::Data(data)) = end(&mut net, reading) else {
         panic!("not read");
     };
-    assert_eq!((data[999], data.len()), (1, 9000));
+    assert_eq!((data[999], data.len()), (1, 39_000));
     assert_eq!(net.chunk()[1000], 2, "committed");
 }
 
 /// The read waits for write-back to begin, not to end.
 #[test]
 fn a_read_behind_write_back_goes_out_with_it() {
-    let (mut net, file) = with_content(1, 16, &[1; 9000]);
-    let read = calls::read(file, 0, 9000);
+    let (mut net, file) = with_content(1, 16, &[1; 39_000]);
+    let read = calls::read(file, 0, 39_000);
     let first = net.start(read.clone());
     write(&mut net, 0, file, 1000, &[2; 100]);
     let syncing = start_sync(&mut net, file.0);
@@ -433,7 +433,7 @@ fn a_read_behind_write_back_goes_out_with_it() {
 /// those of the next round.
 #[test]
 fn flush_rounds_of_a_busy_file_are_not_starved() {
-    let (mut net, file) = with_content(1, 17, &[1; 9000]);
+    let (mut net, file) = with_content(1, 17, &[1; 39_000]);
 
     for round in 1..=40 {
         write(&mut net, 0, file, 1000, &[2; 100]);

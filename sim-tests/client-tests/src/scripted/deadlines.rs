@@ -45,7 +45,7 @@ fn each_call_that_waits_for_a_lease_has_its_own_deadline() {
 /// Each response takes longer than a lease lasts, as from nodes with 1% of a core.
 #[test]
 fn a_call_outlasts_leases_that_arrive_expired_and_is_reported_as_stuck() {
-    let (mut net, file) = with_content(1, 5, &[1; 9000]);
+    let (mut net, file) = with_content(1, 5, &[1; 39_000]);
     lose_lease(&mut net, file.0);
     net.network.bottleneck.round_trip = LEASE_TERM;
     let read = start_read(&mut net, file);
@@ -68,7 +68,7 @@ fn a_read_that_outlasts_its_lease_completes_under_the_next() {
     for is_overwritten in [false, true] {
         let mut net = Cluster::seeded(2, 5);
         let (ino, handle) = create(&mut net, 1);
-        write(&mut net, 1, (ino, handle), 0, &[1; 9000]);
+        write(&mut net, 1, (ino, handle), 0, &[1; 39_000]);
         sync(&mut net, 1, ino);
         let file = open(&mut net, 0, ino, BOTH);
 
@@ -82,7 +82,7 @@ fn a_read_that_outlasts_its_lease_completes_under_the_next() {
             net.faults.partitioned = true;
             net.network.bottleneck.round_trip = Duration::ZERO;
             as_rival(&mut net, ino, |net, rival, file| {
-                write(net, rival, file, 0, &[2; 9000])
+                write(net, rival, file, 0, &[2; 39_000])
             });
             net.network.bottleneck.round_trip = one_way;
             net.faults.partitioned = false;
@@ -113,7 +113,7 @@ fn a_call_has_one_deadline_for_all_its_requests() {
 #[test]
 fn progress_of_write_back_extends_the_deadline_of_queued_calls() {
     let (mut net, file) = with_file(1, 5);
-    write(&mut net, 0, file, 0, &[1; 9000]);
+    write(&mut net, 0, file, 0, &[1; 39_000]);
     net.faults.nodes_unreachable = true;
     let truncate = calls::truncate(file.0, 5000);
     let waiting = [net.start(truncate), start_read(&mut net, file)];
@@ -159,7 +159,7 @@ fn start_stalled_calls(net: &mut Cluster) -> [CallId; 5] {
     let clean = create(net, 0);
     let dirty = attr(net.call(make(ROOT, "g", FileKind::Regular)));
     let dirty = open(net, 0, dirty.ino, BOTH);
-    write(net, 0, dirty, 0, &[1; 9000]);
+    write(net, 0, dirty, 0, &[1; 39_000]);
     (net.faults.partitioned, net.faults.master_unreachable) = (true, true);
     net.pass(LEASE_TERM * 2);
     let rename = calls::rename((ROOT, "g"), (ROOT, "h"), RenameMode::Replace);

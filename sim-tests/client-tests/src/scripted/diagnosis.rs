@@ -16,7 +16,7 @@ use crate::cluster::ROOT;
 #[test]
 fn a_timeout_names_what_the_call_waited_for() {
     let (mut net, file) = with_file(1, 1);
-    write(&mut net, 0, file, 0, &[7; 9000]);
+    write(&mut net, 0, file, 0, &[7; 39_000]);
     (net.faults.partitioned, net.faults.master_unreachable) = (true, true);
     let mkdir = make(ROOT, "d", FileKind::Directory);
     let calls = [

@@ -65,7 +65,7 @@ fn a_write_with_an_offset_is_not_appended() {
 /// The kernel releases only the handles of successful opens.
 #[test]
 fn an_open_that_could_not_truncate_leaves_nothing_open() {
-    let (mut net, file) = with_content(1, 18, &[1; 9000]);
+    let (mut net, file) = with_content(1, 18, &[1; 2 << 20]);
     let release = calls::release(file);
     assert_eq!(net.call(release), Ok(Reply::Done));
     net.faults.partitioned = true;
@@ -103,7 +103,7 @@ fn close_waits_for_write_back_when_space_is_low() {
         net.master.low_on_space = true;
         net.pass(SESSION_RENEWAL + Duration::from_millis(50));
         net.faults.data_response = OUT_OF_SPACE.filter(|_| out_of_space);
-        write(&mut net, 0, file, 0, &[1; 9000]);
+        write(&mut net, 0, file, 0, &[1; 39_000]);
         let (ino, handle) = file;
         let owner = LockOwner(7);
         let close = Call::Flush { ino, handle, owner };
@@ -124,7 +124,7 @@ fn close_waits_for_write_back_when_space_is_low() {
 #[test]
 fn enospc_is_reported_soon_while_an_earlier_copy_is_in_flight() {
     let (mut net, file) = with_file(1, 8);
-    write(&mut net, 0, file, 0, &[1; 9000]);
+    write(&mut net, 0, file, 0, &[1; 39_000]);
     net.faults.nodes_unreachable = true;
     let sync = calls::fdatasync(file.0, None);
     let sync = net.start(sync);
@@ -139,7 +139,7 @@ fn enospc_is_reported_soon_while_an_earlier_copy_is_in_flight() {
 fn a_write_reports_that_an_earlier_one_found_no_space() {
     let (mut net, (ino, handle)) = with_file(1, 7);
     net.faults.data_response = OUT_OF_SPACE;
-    write(&mut net, 0, (ino, handle), 0, &[1; 9000]);
+    write(&mut net, 0, (ino, handle), 0, &[1; 39_000]);
     net.pass(Duration::from_secs(3));
     net.faults.data_response = None;
     let next = calls::write((ino, handle), Some(0), "x".into());

@@ -86,7 +86,7 @@ fn dirty_data_reacquires_the_exclusive_lease() {
 /// P8: a call that was partly applied before the lease was lost is not restarted over another mount's writes.
 #[test]
 fn a_partly_applied_call_is_not_repeated_over_other_writes() {
-    let (mut net, file) = with_content(1, 20, &[1; 9000]);
+    let (mut net, file) = with_content(1, 20, &[1; 39_000]);
     let zero = calls::allocate(file, 0, 4096, AllocateMode::Zero);
     let id = net.start(zero);
     let begun = |net: &Cluster| net.chunk()[0] == 0;
@@ -142,9 +142,9 @@ fn an_expired_lease_is_not_used() {
 /// Parts of a failed write may lie beyond the end of the file, and must not appear when it grows.
 #[test]
 fn a_failed_write_is_fenced_while_the_file_stays_open() {
-    let (mut net, file) = with_content(1, 7, &[1; 9000]);
+    let (mut net, file) = with_content(1, 7, &[1; 39_000]);
     let fence = net.inode(file.0).fence;
-    write(&mut net, 0, file, 9000, &[2; 9000]);
+    write(&mut net, 0, file, 39_000, &[2; 39_000]);
     net.faults.data_response = DATA_LOST;
     let syncing = start_sync(&mut net, file.0);
     assert_eq!(end(&mut net, syncing), Err(FsError::Io));
@@ -157,7 +157,7 @@ fn a_failed_write_is_fenced_while_the_file_stays_open() {
 #[test]
 fn writes_after_a_lost_write_are_saved() {
     for seed in 100..150 {
-        let (mut net, file) = with_content(2, seed, &[1; 9000]);
+        let (mut net, file) = with_content(2, seed, &[1; 39_000]);
         write(&mut net, 0, file, 0, b"lost");
         net.faults.data_response = DATA_LOST;
         let syncing = start_sync(&mut net, file.0);

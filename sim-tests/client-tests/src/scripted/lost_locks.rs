@@ -122,7 +122,7 @@ fn a_waiting_lock_call_fails_when_held_locks_are_lost() {
 /// Otherwise calls in progress, and write-back that has no slot yet, would continue under the next session.
 #[test]
 fn calls_in_progress_fail_when_locks_are_lost() {
-    let (mut net, file) = with_content(1, 4, &[1; 9000]);
+    let (mut net, file) = with_content(1, 4, &[1; 39_000]);
     net.call(set(file.0, A, 0)).unwrap();
     net.faults.nodes_unreachable = true;
     for _ in 0..SLOTS_PER_SESSION {
@@ -132,7 +132,7 @@ fn calls_in_progress_fail_when_locks_are_lost() {
             net.start(lock);
         }
     }
-    write(&mut net, 0, file, 0, &[2; 9000]);
+    write(&mut net, 0, file, 0, &[2; 39_000]);
     let [read, _, sync, truncate, _] = uses(file);
     let under_way = [sync, truncate, read].map(|call| net.start(call));
     lose_lock(&mut net, file.0, 0);

@@ -8,6 +8,7 @@ mod diagnosis;
 mod exclusive;
 mod handles;
 mod handover;
+mod inline;
 mod interrupts;
 mod locks;
 mod lost_leases;

@@ -35,7 +35,7 @@ fn a_timed_out_fsync_discards_nothing() {
         let mut net = Cluster::seeded(1, 1);
         net.clients[0].set_timeout(Some(timeout));
         let file = create(&mut net, 0);
-        write(&mut net, 0, file, 0, &[7; 9000]);
+        write(&mut net, 0, file, 0, &[7; 39_000]);
         set_down(&mut net, true);
         let (began, fsync) = (net.now.mono, start_sync(&mut net, file.0));
         assert!(net.finishes_within(timeout, fsync));
@@ -44,7 +44,7 @@ fn a_timed_out_fsync_discards_nothing() {
         net.pass(OUTAGE);
         set_down(&mut net, false);
         net.pass(5 * SECOND);
-        assert_eq!(net.inode(file.0).size, 9000);
+        assert_eq!(net.inode(file.0).size, 39_000);
         sync(&mut net, 0, file.0);
         assert_eq!(losses(&mut net), []);
     }
@@ -55,7 +55,7 @@ fn without_a_timeout_calls_outlast_the_outage() {
     let mut net = Cluster::seeded(1, 1);
     net.clients[0].set_timeout(None);
     let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, &[7; 9000]);
+    write(&mut net, 0, file, 0, &[7; 39_000]);
     set_down(&mut net, true);
     let calls = [
         start_sync(&mut net, file.0),
@@ -77,7 +77,7 @@ fn dirty_data_outlives_its_session() {
         write(&mut net, 0, file, 0, &vec![1; 300_000]);
         let fsync = start_sync(&mut net, file.0);
         net.pass(Duration::from_millis(millis));
-        write(&mut net, 0, file, 300_000, &[2; 9000]);
+        write(&mut net, 0, file, 300_000, &[2; 39_000]);
         set_down(&mut net, true);
         net.pass(12 * SECOND);
         expire_session(&mut net);
@@ -93,7 +93,7 @@ fn dirty_data_outlives_its_session() {
         } else {
             assert_eq!(end(&mut net, last), Ok(Reply::Done), "at {millis} ms");
             assert_eq!(end(&mut net, fsync), Ok(Reply::Done));
-            let expected = [vec![1; 300_000], vec![2; 9000]].concat();
+            let expected = [vec![1; 300_000], vec![2; 39_000]].concat();
             assert!(read(&mut net, 0, file, 0, 1 << 20) == expected);
         }
     }
@@ -103,7 +103,7 @@ fn dirty_data_outlives_its_session() {
 #[test]
 fn the_next_session_writes_under_a_new_fence() {
     let (mut net, file) = with_file(1, 3);
-    write(&mut net, 0, file, 0, &[1; 9000]);
+    write(&mut net, 0, file, 0, &[1; 39_000]);
     let fence = net.inode(file.0).fence;
     expire_session(&mut net);
     net.faults.forged_fence = Some(fence);

@@ -209,7 +209,7 @@ fn a_hole_that_a_writer_has_mapped_is_reported_as_data() {
 /// SQLite takes 3 s.
 #[test]
 fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
-    let (mut net, (ino, handle)) = with_content(1, 20, &[7; 8192]);
+    let (mut net, (ino, handle)) = with_content(1, 20, &[7; 39_000]);
     let id = net.start(calls::read((ino, handle), 0, 4096));
     forge_recall(&mut net, ino, RecallKind::Release, 0);
     assert!(net.finishes_within(LEASE_TERM, id));

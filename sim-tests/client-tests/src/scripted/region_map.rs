@@ -29,7 +29,7 @@ fn the_replicas_name_the_successor_of_a_dead_leader() {
         let file = create(&mut net, 0);
         net.faults.dead = Some(NodeId(dead));
         net.move_leaders(|_, it| if it.0 == dead { NodeId(successor) } else { it });
-        write(&mut net, 0, file, 0, &[7; 9000]);
+        write(&mut net, 0, file, 0, &[7; 39_000]);
         let fsync = start_sync(&mut net, file.0);
         let has_ended = |net: &Cluster| net.has_finished(fsync);
         assert!(net.run_until(Duration::from_secs(3), has_ended));
@@ -81,7 +81,7 @@ fn a_silent_leader_of_several_data_regions_delays_only_the_first() {
 fn a_long_outage_fetches_the_whole_map_once_a_minute() {
     let mut net = mounted();
     let file = create(&mut net, 0);
-    write(&mut net, 0, file, 0, &[7; 9000]);
+    write(&mut net, 0, file, 0, &[7; 39_000]);
     net.faults.nodes_unreachable = true;
     start_sync(&mut net, file.0);
     for (seconds, expected) in [(4, 1), (6, 2), (50, 2), (15, 3)] {

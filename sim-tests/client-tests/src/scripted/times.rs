@@ -25,7 +25,7 @@ pub(super) fn times(net: &mut Cluster, ino: Ino) -> (Timestamp, Timestamp) {
 
 /// Overwrites and syncs until an overwrite's mtime update is deferred. Returns that mtime.
 fn defer_mtime(net: &mut Cluster, file: File) -> Timestamp {
-    write(net, 0, file, 0, &[1; 9000]);
+    write(net, 0, file, 0, &[1; 39_000]);
     sync(net, 0, file.0);
     for round in 2..20 {
         let executed = net.trace.meta_entries();
@@ -75,7 +75,7 @@ fn times_committed(net: &mut Cluster, file: File, stats: bool) -> usize {
 /// Unobserved times can be committed less often.
 #[test]
 fn unobserved_times_are_committed_less_often() {
-    let (mut net, file) = with_content(1, 4, &[1; 9000]);
+    let (mut net, file) = with_content(1, 4, &[1; 39_000]);
     times_committed(&mut net, file, false);
     let unseen = times_committed(&mut net, file, false);
     let (committed, reported) = times(&mut net, file.0);
@@ -117,13 +117,13 @@ fn a_deferred_mtime_survives_a_later_lost_write() {
     let reported = defer_mtime(&mut net, file);
     let size = attr(net.call(Call::GetAttr { ino: file.0 })).size;
     net.faults.data_response = DATA_LOST;
-    write(&mut net, 0, file, 20_000, b"lost");
+    write(&mut net, 0, file, 50_000, b"lost");
     let id = start_sync(&mut net, file.0);
     assert_eq!(end(&mut net, id), Err(FsError::Io));
     net.faults.data_response = None;
     let after = attr(net.call(Call::GetAttr { ino: file.0 })).size;
     assert_eq!(after, size, "a lost write does not extend the file");
-    assert_eq!(read(&mut net, 0, file, 0, 30_000).len() as u64, size);
+    assert_eq!(read(&mut net, 0, file, 0, 60_000).len() as u64, size);
     net.pass(Duration::from_secs(3));
     assert!(
         net.inode(file.0).mtime >= reported,
@@ -136,7 +136,7 @@ fn a_recall_commits_the_deferred_mtime() {
     let (mut net, file) = with_file(2, 4);
     let reported = defer_mtime(&mut net, file);
     let other = open(&mut net, 1, file.0, BOTH);
-    assert_eq!(read(&mut net, 1, other, 0, 10000).len(), 9000);
+    assert_eq!(read(&mut net, 1, other, 0, 40_000).len(), 39_000);
     let seen = attr(net.call_on(1, Call::GetAttr { ino: file.0 })).mtime;
     assert_eq!(seen, reported, "before the lease was given back");
 }
@@ -148,7 +148,7 @@ fn a_future_mtime_ends_with_the_next_write() {
         seconds: 1 << 40,
         nanos: 0,
     };
-    for places in [[0, 9000], [9000, 0]] {
+    for places in [[0, 39_000], [39_000, 0]] {
         let (mut net, (ino, _)) = with_file(2, 9);
         let set = SetAttr {
             mtime: Some(SetTime::To(ahead)),
@@ -176,7 +176,7 @@ fn a_future_mtime_ends_with_the_next_write() {
 
 #[test]
 fn fdatasync_leaves_times_to_a_later_fsync() {
-    let (mut net, file) = with_content(1, 5, &[1; 9000]);
+    let (mut net, file) = with_content(1, 5, &[1; 39_000]);
     net.pass(Duration::from_millis(100));
     let executed = net.trace.meta_entries();
     write(&mut net, 0, file, 1000, b"data");
@@ -191,7 +191,7 @@ fn fdatasync_leaves_times_to_a_later_fsync() {
 
 /// A file that was overwritten, synced with fdatasync, examined and closed, and its mtime. None of that commits the mtime.
 fn closed_after_fdatasync() -> (Cluster, Ino, Timestamp) {
-    let (mut net, file) = with_content(2, 5, &[1; 9000]);
+    let (mut net, file) = with_content(2, 5, &[1; 39_000]);
     net.pass(TIMES_BEHIND_UNSEEN * 2);
     net.trace.entries.clear();
     write(&mut net, 0, file, 1000, b"data");
@@ -239,7 +239,7 @@ fn the_mtime_of_a_closed_file_shares_the_entry_of_the_next_create() {
 
 #[test]
 fn an_observed_mtime_is_committed_if_fsync_followed_fdatasync() {
-    let (mut net, file) = with_content(1, 5, &[1; 9000]);
+    let (mut net, file) = with_content(1, 5, &[1; 39_000]);
     net.pass(TIMES_BEHIND * 2);
     write(&mut net, 0, file, 1000, b"data");
     net.call(calls::fdatasync(file.0, None)).unwrap();
@@ -253,7 +253,7 @@ fn an_observed_mtime_is_committed_if_fsync_followed_fdatasync() {
 #[test]
 fn a_direct_or_synchronous_overwrite_waits_only_for_its_data() {
     for is_direct in [false, true] {
-        let (mut net, file) = with_content(1, 5, &[1; 9000]);
+        let (mut net, file) = with_content(1, 5, &[1; 39_000]);
         let flags = OpenFlags {
             direct: is_direct,
             sync: !is_direct,
@@ -277,13 +277,13 @@ fn a_lost_mtime_update_is_not_a_write_error() {
     defer_mtime(&mut net, file);
     take_over(&mut net, file.0, rewrite);
     sync(&mut net, 0, file.0);
-    assert_eq!(read(&mut net, 0, file, 0, 10000).len(), 9000);
+    assert_eq!(read(&mut net, 0, file, 0, 40_000).len(), 39_000);
 }
 
 /// After a copy that preserves times, an overwrite must replace the explicitly set mtime.
 #[test]
 fn an_overwrite_replaces_an_explicit_mtime() {
-    let (mut net, file) = with_content(1, 18, &[1; 9000]);
+    let (mut net, file) = with_content(1, 18, &[1; 39_000]);
     let long_ago = Timestamp {
         seconds: 10,
         nanos: 0,

@@ -450,9 +450,16 @@ impl Mount {
         id: FileId,
         edits: &[Edit],
     ) -> Result<Ino, FsError> {
-        let file = match edits.first() {
-            Some(Edit::Create(_)) => self.create(path, id).await?,
-            _ => self.open_file(path).await?,
+        let (file, edits) = match edits {
+            [Edit::Create(_), ..] => (self.create(path, id).await?, edits),
+            [Edit::Truncate(0), rest @ ..] if !rest.is_empty() => {
+                let flags = OpenFlags {
+                    truncate: true,
+                    ..OpenFlags::READ_WRITE
+                };
+                (self.open_with(path, flags).await?, rest)
+            }
+            _ => (self.open_file(path).await?, edits),
         };
         let saved = async {
             for edit in edits {

@@ -27,7 +27,7 @@ use super::journal::Journal;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::voters::Voters;
-use super::workload::{INLINE, SEALABLE, SMALL, Workload};
+use super::workload::{INLINE, LARGE_INLINE, SEALABLE, SMALL, Workload};
 use super::{actions, maintenance, pools, recovery, unequal_disks};
 
 /// For the commands, a long-lived mount of each volume, and two more mounts.
@@ -208,7 +208,14 @@ async fn populate(workload: &mut Workload) {
         .await;
     // Inline files are what makes a metadata region large enough to split.
     let inline = vec![INLINE; if cluster.has(Feature::Splits) { 10 } else { 1 }];
-    for size in [vec![SEALABLE], vec![SMALL; 5], inline].concat() {
+    for size in [
+        vec![SEALABLE],
+        vec![SMALL; 4],
+        vec![LARGE_INLINE; 2],
+        inline,
+    ]
+    .concat()
+    {
         let edits = workload.draw_file(volume, size);
         workload.save(volume, edits).await;
     }

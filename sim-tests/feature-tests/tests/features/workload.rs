@@ -21,8 +21,10 @@ use super::mount::{Mode, Mount};
 
 /// File sizes that are stored with the inode, in a replicated chunk, and in a chunk that can be sealed.
 pub(super) const INLINE: Range<usize> = 3_000..4_000;
-pub(super) const SMALL: Range<usize> = 9_000..30_000;
+pub(super) const SMALL: Range<usize> = 33_000..50_000;
 pub(super) const SEALABLE: Range<usize> = 265_000..300_000;
+/// These take several inline records, or a chunk if the volume has a pool. A few appends move the larger ones to a chunk.
+pub(super) const LARGE_INLINE: Range<usize> = 4_000..33_000;
 /// Each replica decides whether a write of this size goes into its log or into an extent.
 const LONE: Range<usize> = 65_536..200_000;
 /// It leaves enough for deferred metadata.
@@ -246,7 +248,7 @@ impl Workload {
     pub(super) fn draw_edit(&mut self, volume: VolumeId) -> (FileId, Vec<Edit>) {
         let cluster = Rc::clone(&self.cluster);
         let Some(id) = self.pick_file(volume).filter(|_| !cluster.one_in(6)) else {
-            let size = cluster.pick([INLINE, SMALL, SMALL, SEALABLE]);
+            let size = cluster.pick([INLINE, LARGE_INLINE, LARGE_INLINE, SMALL, SMALL, SEALABLE]);
             return self.draw_file(volume, size.expect("there are sizes"));
         };
         let size = self.volume(volume).tree.file(id).size();
@@ -254,6 +256,10 @@ impl Workload {
             true => cluster.within(CHUNK - 5_000..size),
             false => cluster.within(0..size + 1),
         };
+        if size < SMALL.end && cluster.one_in(8) {
+            let content = cluster.bytes(1..SMALL.end);
+            return (id, vec![Edit::Truncate(0), Edit::Write(0, content)]);
+        }
         let edit = match cluster.within(0..12) {
             0 => Edit::Delete,
             1 => Edit::Rename(self.new_path(volume).1),

@@ -472,6 +472,7 @@ impl World {
             .setting_directories(self.config.split_every.is_some())
             .unpacking(self.unpacks)
             .appending(self.appends)
+            .rewriting(self.rewrites)
             .walking(self.walks_trees)
             .using_extensions(self.uses_extensions);
         if let Some(again) = self.course.again() {

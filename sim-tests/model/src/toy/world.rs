@@ -143,6 +143,8 @@ pub struct World {
     pub unpacks: bool,
     /// Workloads include runs of synced appends.
     pub appends: bool,
+    /// Workloads rewrite files with O_TRUNC, up to beyond the inline limit.
+    pub rewrites: bool,
     pub(super) cluster_requests: super::snapshots::ClusterRequests,
     /// Workloads include tree walks. Set it before the run.
     pub walks_trees: bool,
@@ -230,6 +232,7 @@ impl World {
             uses_extensions: false,
             unpacks: false,
             appends: false,
+            rewrites: false,
             cluster_requests: super::snapshots::ClusterRequests::default(),
             walks_trees: false,
             repeats_paths: false,

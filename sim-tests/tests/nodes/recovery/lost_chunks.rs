@@ -12,7 +12,7 @@ use super::*;
 use crate::nodes::support::handmade::FLAGS;
 use crate::nodes::support::mount::Mount;
 
-const SIZE: u32 = 9000;
+const SIZE: u32 = 39_000;
 
 /// One node that has lost its data regions, and with them the content of `f`.
 async fn recovered(newest: Level) -> Cluster {
@@ -145,7 +145,7 @@ fn an_append_that_the_data_survivor_missed_fails_and_the_rest_stays_readable() {
         let mut cluster = grown(1, 3).await;
         let mount = cluster.mount(1).await;
         mount.write(mount.root, "f", &[7; SIZE as usize]).await;
-        let padded = [[7; 5000], [0; 5000]].concat();
+        let padded = [vec![7; 35_000], vec![0; 5000]].concat();
         mount.write(mount.root, "complete", &padded).await;
         pause(2).await;
         cluster.kill(3).await;

@@ -65,6 +65,9 @@ pub(in crate::content) fn allocate(
         let now = cx.env.now.mono;
         let file = cx.files.file(ino);
         file.opened(flags);
+        if flags.write {
+            file.opened_for_writing = Some(now);
+        }
         // Otherwise the kernel drops the pages while it opens the file, so none can be dirty.
         if file.shows(now) {
             file.has_pages();
@@ -158,6 +161,7 @@ pub(crate) fn finish_open(
             id: call,
             size: 0,
             set: SetAttr::default(),
+            is_of_open: flags.write && created.is_none(),
             reply: Some(reply),
         };
         return queue::enqueue(cx, ino, call);

@@ -12,7 +12,7 @@ use super::queued::ContentCall;
 use super::{queue, replies};
 use crate::content::leases::pages;
 use crate::content::state::context::ContentContext;
-use crate::content::write_back::copy;
+use crate::content::write_back::{copy, truncation};
 use crate::ops::single::Single;
 use crate::port::CallId;
 use crate::tasks::Continuation;
@@ -88,9 +88,11 @@ pub(crate) fn set_attr(
         if size > FILE_BYTES_MAX {
             return replies::send(cx, id, Err(FsError::TooLarge));
         }
+        let follows_open = truncation::follows_open(cx.files.file(ino), cx.env.now.mono);
         let call = ContentCall::SetSize {
             id,
             size,
+            is_of_open: follows_open && by.is_none() && size == 0 && set == SetAttr::default(),
             set,
             reply: None,
         };

@@ -5,7 +5,9 @@
 use core::time::Duration;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{CALL_DEADLINE, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE};
+use polyfs_schema::limits::{
+    CALL_DEADLINE, INTERRUPT_OUTAGE_EXIT, INTERRUPT_OUTAGE_TERMINATE, SMALL_INLINE_BYTES_MAX,
+};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, LeaseKind, LeaseSerial, MetaOp, RecallKind, Refusal};
 use polyfs_schema::time::Instant;
@@ -19,7 +21,7 @@ use crate::content::state::context::ContentContext;
 use crate::content::state::file::SyncWaiter;
 use crate::content::write_back::job::Finish;
 use crate::content::write_back::write::{self, Started};
-use crate::content::write_back::{commit, copy, follow_up, plan, redate};
+use crate::content::write_back::{commit, copy, follow_up, plan, redate, truncation};
 use crate::port::CallId;
 use crate::routing::Route;
 use crate::timers::Wake;
@@ -155,6 +157,10 @@ fn start_change(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> St
         file.back.want_all();
         return Started::Waits;
     }
+    if truncation::buffer(cx, ino, call) {
+        return Started::Yes;
+    }
+    let file = cx.files.file(ino);
     file.own_writes.release_mtime();
     let content = &mut file.content;
     let plan = match call {
@@ -305,7 +311,7 @@ fn forget_idle(cx: &mut ContentContext<'_>, ino: Ino) {
     let held = file.lease.held;
     if held.is_some() && now < until {
         cx.env.timers.set(until, Wake::File(ino));
-        return;
+        return limit_idle_inline(cx, ino);
     }
     lease::release(cx, ino);
     // Remember a revoked grant for as long as it may still arrive.
@@ -316,6 +322,28 @@ fn forget_idle(cx: &mut ContentContext<'_>, ino: Ino) {
         return;
     }
     pages::retire(cx.files, ino);
+}
+
+/// Counts the inline content of an idle file. Beyond the size of the write buffer, the oldest such files return their leases.
+fn limit_idle_inline(cx: &mut ContentContext<'_>, ino: Ino) {
+    let file = cx.files.file(ino);
+    let bytes = file.content.inline_bytes().len();
+    if bytes <= SMALL_INLINE_BYTES_MAX || core::mem::replace(&mut file.is_inline_counted, true) {
+        return;
+    }
+    cx.files.idle_inline.add(ino, bytes);
+    let bytes_max = cx.env.config.write_back_bytes_max;
+    while let Some(oldest) = cx.files.idle_inline.pop_above(bytes_max) {
+        let Some(file) = cx.files.by_ino.get_mut(&oldest) else {
+            continue;
+        };
+        file.is_inline_counted = false;
+        if file.opens == 0 && file.is_idle() {
+            // Without any lease, only a new grant can make the content valid again.
+            (file.lease.lapsed, file.content.inline) = (None, None);
+            lease::release(cx, oldest);
+        }
+    }
 }
 
 /// Handles the response to one part of a read.

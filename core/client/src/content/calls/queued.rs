@@ -33,6 +33,8 @@ pub(in crate::content) enum ContentCall {
         id: CallId,
         size: u64,
         set: SetAttr,
+        /// It is the truncation of an open for writing with O_TRUNC.
+        is_of_open: bool,
         reply: Option<Reply>,
     },
     /// Write back, then change attributes.

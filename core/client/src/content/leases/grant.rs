@@ -178,7 +178,10 @@ fn replace_content(file: &mut FileState, grant: Grant, is_reserved: bool, is_fen
     );
     let (mut size, mut mtime) = (grant.attr.size, grant.attr.mtime);
     size = size.max(file.tail.end().map_or(0, |end| end.size));
-    if file.has_bytes() {
+    let is_emptied = file.has_bytes() && file.content.is_emptied;
+    if is_emptied && !planted!("truncation_forgotten_at_grant") {
+        size = file.content.size;
+    } else if file.has_bytes() {
         size = size.max(file.content.size);
     }
     if file.is_dirty() {
@@ -196,6 +199,7 @@ fn replace_content(file: &mut FileState, grant: Grant, is_reserved: bool, is_fen
             Reservation::None
         },
         cut: grant.cut,
+        is_emptied,
         size,
         mtime,
         // The previous holder may have observed it.
@@ -203,6 +207,7 @@ fn replace_content(file: &mut FileState, grant: Grant, is_reserved: bool, is_fen
         fence_is_new: is_fenced || file.content.fence_is_new,
         ..Content::default()
     };
+    file.content.hide_emptied();
     if had_first_chunk {
         file.content.use_reservation();
     }
@@ -252,6 +257,7 @@ fn extend(cx: &mut ContentContext<'_>, ino: Ino, grant: &Grant, route: &Route) {
     if others {
         file.content.map = ChunkMap::of(&grant.map);
         file.content.cut = grant.cut;
+        file.content.hide_emptied();
         file.lease.mapping = !grant.map_complete;
     }
     supersede_recall(cx, ino, grant.serial);
@@ -302,13 +308,14 @@ pub(crate) fn on_map(cx: &mut ContentContext<'_>, ino: Ino, answer: Answer) {
         for run in &runs {
             file.content.map.set(*run);
         }
-        if !complete && !runs.is_empty() {
+        if !complete && !runs.is_empty() && !file.content.is_emptied {
             return request_map(cx, ino);
         }
     } else {
         file.lease.held = None;
     }
-    cx.files.file(ino).lease.mapping = false;
+    file.content.hide_emptied();
+    file.lease.mapping = false;
     queue::advance(cx, ino);
 }
 

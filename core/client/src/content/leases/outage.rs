@@ -126,6 +126,7 @@ pub(in crate::content) fn discard_dirty(
     file.back.committed = file.back.writes;
     file.back.since = None;
     file.back.after_reads = false;
+    file.content.is_emptied = false;
     if file.lease.stranded.is_some() || error == FsError::Stale || cx.session.is_denied() {
         file.tail.forget();
     } else if file.tail.is_open() {

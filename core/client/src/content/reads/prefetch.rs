@@ -6,7 +6,7 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Name;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::limits::INLINE_BYTES_MAX;
+use polyfs_schema::limits::SMALL_INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
 use polyfs_schema::request::{
     Answer, DataQuery, Grant, LeaseKind, MetaQuery, MetaReply, RequestBody, Space,
@@ -134,8 +134,10 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
         return;
     }
     let share = cx.files.prefetch.free_bytes() / 2;
+    let grant_bytes = cx.files.prefetch.grant_bytes();
     let predictor = &mut cx.metadata.hints.walk_predictor;
-    let predicted = predictor.predict(now, share / INLINE_BYTES_MAX, share / LISTING_BYTES);
+    let files = (share / grant_bytes).max(usize::from(share >= SMALL_INLINE_BYTES_MAX));
+    let predicted = predictor.predict(now, files, share / LISTING_BYTES);
     let mut by_region: SortedMap<_, Vec<Ino>> = SortedMap::new();
     // A file that is still known here has a lease, or was recently recalled by a writer.
     for ino in predicted.files {
@@ -147,7 +149,7 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
         }
     }
     for mut others in by_region.into_values() {
-        let bytes = others.len() * INLINE_BYTES_MAX;
+        let bytes = others.len() * grant_bytes;
         let first = others.remove(0);
         let query = MetaQuery::PrefetchFiles { first, others };
         submit(cx, Target::Leases, bytes, RequestBody::MetaQuery(query));
@@ -247,6 +249,8 @@ pub(super) fn on_cache_hit(cx: &mut ContentContext<'_>, id: u64, data: Bytes) {
 
 fn install(cx: &mut ContentContext<'_>, grant: Grant, route: &Route) {
     let (ino, has_chunks) = (grant.attr.ino, !grant.map.is_empty());
+    let inline_bytes = grant.inline.as_ref().map_or(0, Bytes::len);
+    cx.files.prefetch.note_grant(inline_bytes);
     let is_unused = !cx.files.by_ino.contains_key(&ino);
     cx.metadata.hints.learn(&grant.attr);
     grant::on_lookup(cx, ino, grant, route);

@@ -6,6 +6,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::SMALL_INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::time::Instant;
 
@@ -70,6 +71,8 @@ pub(in crate::content) struct PrefetchState {
     /// The most response bytes that may be expected at a time.
     window: usize,
     last_decrease: Instant,
+    /// A moving average of the inline content in prefetched grants.
+    inline_bytes: usize,
     /// Files whose first bytes have yet to be requested.
     pub(in crate::content) queued: VecDeque<Ino>,
     /// For each data region, the prefetch whose log position queued files wait for.
@@ -93,6 +96,15 @@ impl PrefetchState {
 
     pub(in crate::content) const fn window(&self) -> usize {
         self.window
+    }
+
+    /// The expected size of a prefetched grant.
+    pub(super) fn grant_bytes(&self) -> usize {
+        self.inline_bytes.max(SMALL_INLINE_BYTES_MAX)
+    }
+
+    pub(super) const fn note_grant(&mut self, inline_bytes: usize) {
+        self.inline_bytes = (self.inline_bytes * 7 + inline_bytes) / 8;
     }
 
     pub(super) fn free_bytes(&self) -> usize {
@@ -147,6 +159,7 @@ impl Default for PrefetchState {
             in_flight: SortedMap::new(),
             window: WINDOW_INITIAL,
             last_decrease: Instant(0),
+            inline_bytes: 0,
             queued: VecDeque::new(),
             confirming: SortedMap::new(),
             heads: VecDeque::new(),

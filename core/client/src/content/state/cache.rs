@@ -17,6 +17,7 @@ use polyfs_schema::volume::Setting;
 
 use super::file::{FileState, SyncWaiter};
 use super::handle_table::HandleTable;
+use super::idle_inline::IdleInline;
 use super::unsaved::UnsavedTracker;
 use crate::content::calls::queued::ContentCall;
 use crate::content::leases::leader_table::Leaders;
@@ -101,6 +102,7 @@ pub(crate) struct ContentCache {
     pub(crate) positions: ConfirmedPositions,
     pub(in crate::content) leaders: Leaders,
     pub(in crate::content) prefetch: PrefetchState,
+    pub(in crate::content) idle_inline: IdleInline,
     pub(crate) disk: DiskLookups,
     pub(in crate::content) barriers: Barriers,
     /// close(2) of a descriptor that writes always waits for write-back, and for the deferred queue.
@@ -400,6 +402,9 @@ impl ContentCache {
             // After a loss, only the timestamp may remain dirty.
             if file.has_bytes() || file.content.number > attr.change {
                 attr.size = file.content.size;
+            }
+            if file.has_bytes() && file.content.is_emptied {
+                attr.allocated = 0;
             }
             let appended = file.tail.end().map_or(0, |end| end.size);
             attr.size = attr.size.max(appended);

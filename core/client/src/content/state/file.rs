@@ -111,6 +111,10 @@ pub(in crate::content) struct FileState {
     pub(in crate::content) writers: u32,
     /// Its content was truncated away, and its writers have not all closed it yet.
     pub(in crate::content) rewritten: bool,
+    /// When a handle was opened for writing, if nothing has been written or closed since.
+    pub(in crate::content) opened_for_writing: Option<Instant>,
+    /// Its inline content is counted in the cache's `idle_inline`.
+    pub(in crate::content) is_inline_counted: bool,
     /// The response to the leader's latest question about writers, which is due when the last has closed the file.
     pub(in crate::content) close_report: Option<polyfs_schema::request::LeaseDone>,
     pub(in crate::content) lease: LeaseState,
@@ -162,6 +166,7 @@ impl FileState {
     pub(in crate::content) fn closed(&mut self, flags: OpenFlags) {
         self.opens = self.opens.saturating_sub(1);
         self.writers = self.writers.saturating_sub(u32::from(flags.write));
+        self.opened_for_writing.take_if(|_| flags.write);
         if self.writers == 0 {
             self.unmapped();
             (self.own_writes.may_be_mapped, self.own_writes.is_mapped) = (false, false);
@@ -365,7 +370,9 @@ impl FileState {
     /// Whether the file is closed and its dirty data replaces no byte that another mount can have read.
     pub(in crate::content) fn is_finished_append(&self) -> bool {
         let start = self.back.dirty.pieces().next().map(|(offset, _)| offset);
-        self.opens == 0 && start >= self.content.attr.as_ref().map(|attr| attr.size)
+        self.opens == 0
+            && !self.content.is_emptied
+            && start >= self.content.attr.as_ref().map(|attr| attr.size)
     }
 
     /// Whether pages that the kernel writes back were dirtied under a lease that this mount never returned.

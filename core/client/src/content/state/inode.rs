@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use polyfs_schema::attr::Attr;
+use polyfs_schema::inline::InlineEdit;
 use polyfs_schema::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
 use polyfs_schema::request::{ChunkName, ContentOp, Grant, Run};
 use polyfs_schema::time::Timestamp;
@@ -35,6 +36,8 @@ pub(in crate::content) struct Content {
     pub(in crate::content) reservation: Reservation,
     /// A truncation whose tail must be zeroed before the file grows.
     pub(in crate::content) cut: Option<u64>,
+    /// A truncation to zero is buffered. The size, the inline content and the map already show it.
+    pub(in crate::content) is_emptied: bool,
     /// Includes buffered writes.
     pub(in crate::content) size: u64,
     pub(in crate::content) mtime: Timestamp,
@@ -88,6 +91,19 @@ impl Content {
         (cut < end).then_some((cut, end))
     }
 
+    /// Buffers a truncation to zero.
+    pub(in crate::content) fn empty(&mut self) {
+        (self.is_emptied, self.size, self.head) = (true, 0, Head::Absent);
+        self.hide_emptied();
+    }
+
+    /// Drops what a buffered truncation has removed. Must follow every update from a grant.
+    pub(in crate::content) fn hide_emptied(&mut self) {
+        if self.is_emptied {
+            (self.inline, self.map, self.cut) = (None, ChunkMap::default(), None);
+        }
+    }
+
     /// Applies the result of a content operation.
     pub(in crate::content) fn applied(&mut self, op: &ContentOp, mut attr: Attr, runs: &[Run]) {
         match op {
@@ -104,6 +120,10 @@ impl Content {
                 self.size = self
                     .size
                     .max(u64::try_from(content.len()).expect("a length fits u64"));
+            }
+            ContentOp::EditInline(edit) => {
+                self.inline = edit.applied_to(&self.inline_bytes());
+                (self.is_emptied, self.cut) = (false, None);
             }
             ContentOp::ToChunks => {
                 self.inline = None;
@@ -184,7 +204,7 @@ impl Content {
     /// written chunk beyond the old end. A takeover frees such chunks, so another mount would need two changes for that.
     pub(in crate::content) fn is_evident_without_mtime(&self, op: &ContentOp) -> bool {
         let end = self.attr.as_ref().map_or(0, |attr| chunks_of(attr.size));
-        matches!(op, ContentOp::WriteInline { .. })
+        matches!(op, ContentOp::WriteInline { .. } | ContentOp::EditInline(_))
             || matches!(op, ContentOp::Commit { size, .. } if chunks_of(*size) > end)
     }
 
@@ -199,6 +219,7 @@ impl Content {
                 (before.size.max(*size), *mtime)
             }
             ContentOp::WriteInline { content, mtime } => (content.len() as u64, *mtime),
+            ContentOp::EditInline(InlineEdit { size, mtime, .. }) => (u64::from(*size), *mtime),
             ContentOp::Times { mtime } => (before.size, *mtime),
             ContentOp::Allocate { .. }
             | ContentOp::AllocateRanges { .. }
@@ -211,6 +232,8 @@ impl Content {
         };
         let has_data = if let ContentOp::WriteInline { content, .. } = op {
             grant.inline.as_ref() == Some(content)
+        } else if let ContentOp::EditInline(edit) = op {
+            grant.inline.is_some() && grant.inline == edit.applied_to(&self.inline_bytes())
         } else {
             let last = ChunkMap::of(&grant.map).find(size.saturating_sub(1) / CHUNK_BYTES);
             self.is_evident_without_mtime(op) && last.is_some_and(|run| run.written)

@@ -8,6 +8,7 @@ pub(crate) mod fenced_files;
 pub(super) mod file;
 mod handle_table;
 pub(crate) mod handover;
+mod idle_inline;
 pub(super) mod inode;
 pub(super) mod map;
 mod unsaved;

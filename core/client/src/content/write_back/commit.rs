@@ -19,7 +19,7 @@ use super::job::{Failed, Finish, Job};
 use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join, merge_allocations};
 use super::scatter::write_op;
-use super::{copy, effects, follow_up, tail};
+use super::{copy, effects, follow_up, tail, truncation};
 use crate::content::calls::queued::ContentCall;
 use crate::content::calls::{queue, replies};
 use crate::content::leases::lease_state::Held;
@@ -424,6 +424,7 @@ fn job_done(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish) {
             size,
             set,
             reply,
+            ..
         }) => {
             if size == 0 {
                 cx.files.barriers.take_loss(ino);
@@ -496,6 +497,7 @@ fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsEr
                 true => refuse_appends(cx, ino).unwrap_or(upto),
                 false => upto,
             };
+            truncation::on_failed(cx.files.file(ino), error);
             written_back(cx, ino, upto, Some(error));
         }
         Finish::Call(call) => replies::fail_waiting(cx, &call, error),

@@ -7,7 +7,7 @@
 use alloc::collections::VecDeque;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
+use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, SMALL_INLINE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{ChunkRange, ContentOp};
 use polyfs_schema::vfs::{AllocateMode, CopySource, Handle, Reply};
@@ -157,7 +157,8 @@ fn read_source(cx: &ContentContext<'_>, copy: &mut CopyCall) -> Result<VecDeque<
     } else if let Some(next) = content.map.from(from / CHUNK_BYTES) {
         copy.len = copy.len.min(next.first * CHUNK_BYTES - from);
     }
-    let is_inline = !content.inline_bytes().is_empty() || copy.end() <= INLINE_BYTES_MAX as u64;
+    let is_inline =
+        !content.inline_bytes().is_empty() || copy.end() <= SMALL_INLINE_BYTES_MAX as u64;
     let is_truncated = content.cut.is_some_and(|cut| cut < from + copy.len);
     if is_inline || is_truncated || cx.files.by_ino[&copy.target].lease.failed {
         return Err(FsError::Unsupported);

@@ -5,7 +5,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_schema::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX, PAGE_BYTES};
+use polyfs_schema::limits::{
+    CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES, SMALL_INLINE_BYTES_MAX,
+};
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, ChunkRange, ContentOp};
 use polyfs_schema::time::Timestamp;
@@ -125,12 +127,9 @@ pub(in crate::content) fn in_chunk(offset: u64) -> u32 {
     u32::try_from(offset % CHUNK_BYTES).expect("a chunk's offsets fit u32")
 }
 
-fn inline_max() -> u64 {
-    u64::try_from(INLINE_BYTES_MAX).expect("a small number")
-}
-
-fn is_inline(content: &Content, size: u64) -> bool {
-    content.map.is_empty() && size <= inline_max()
+/// Beyond this size, a truncation or fallocate moves inline content to a chunk, because it may leave holes.
+const fn inline_max() -> u64 {
+    SMALL_INLINE_BYTES_MAX as u64
 }
 
 /// The whole content of a small file, with what was written over it.
@@ -317,7 +316,7 @@ fn only_overwrites(content: &Content, written: &[(u64, u64)]) -> bool {
         && attr.is_some_and(|attr| attr.size == content.size && attr.mode & PRIVILEGES == 0)
 }
 
-/// Plans the write-back of all dirty data.
+/// Plans the write-back of all dirty data to chunks.
 pub(in crate::content) fn write_back(
     content: &Content,
     in_flight: &Dirty,
@@ -328,13 +327,6 @@ pub(in crate::content) fn write_back(
         .map(|(start, piece)| (start, piece.clone()))
         .collect();
     let mut plan = Plan::new();
-    if is_inline(content, content.size) {
-        plan.push_back(Step::Content(ContentOp::WriteInline {
-            content: whole(content, content.size, &over),
-            mtime: content.mtime,
-        }));
-        return plan;
-    }
     if over.is_empty() {
         let mtime = content.mtime;
         return Plan::from([Step::Content(ContentOp::Times { mtime })]);

@@ -3,15 +3,15 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::error::FsError;
-use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
+use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::LeaseKind;
 use polyfs_schema::vfs::Reply;
 
-use super::commit;
 use super::job::Finish;
 use super::plan::{self, Plan, Step};
 use super::tail::TailUse;
+use super::{commit, inline};
 use crate::content::calls::queued::ContentCall;
 use crate::content::calls::{queue, replies};
 use crate::content::leases::{lease, pages};
@@ -20,6 +20,7 @@ use crate::content::state::context::ContentContext;
 use crate::content::state::file::{FileState, SyncWaiter, write_back_due};
 use crate::env::Env;
 use crate::notices::LossCause;
+use crate::port::CallId;
 use crate::requests::table::Requests;
 use crate::timers::Wake;
 
@@ -57,10 +58,7 @@ pub(in crate::content) fn buffer(
     };
     let opened = cx.files.handles.get(*handle);
     let flags = opened.map(|it| it.flags).unwrap_or_default();
-    let (now, wall) = (
-        cx.env.now.mono,
-        cx.env.now.wall.or_seen(cx.metadata.hints.latest_time()),
-    );
+    let now = cx.env.now.mono;
     if !(has_buffer_space(cx.files, cx.requests, cx.env, ino, data.len(), *mapped)
         || *mapped && has_space_for_stuck_pages(cx))
     {
@@ -94,33 +92,25 @@ pub(in crate::content) fn buffer(
     file.own_writes.is_mapped |= *mapped;
     let keeps_pages = *mapped || (offset.is_some() && !flags.direct);
     pages::on_write(cx.files, cx.env, ino, keeps_pages);
-    cx.files.writes += 1;
-    cx.files.unsaved.touch(ino);
+    note_buffered(cx, ino, *id);
     let batch_bytes = WRITE_BACK_SOON.min(cx.requests.buffer_limit() / 4);
     let file = cx.files.file(ino);
     // The kernel may keep the page that it fills.
     file.has_pages();
-    file.keeps_set_id = cx.env.context(*id).keeps_set_id && (file.keeps_set_id || !file.is_dirty());
     let before = file.back.dirty.len();
     file.back.dirty.put(at, data.clone());
     let after = file.back.dirty.len();
-    file.back.writes += 1;
-    file.back.last_data_write = file.back.writes;
     if *mapped && let Some(last) = &mut file.last_unlocked_write {
         // The store may have preceded the unlock.
         *last = file.back.writes;
     }
     file.content.size = file.content.size.max(end);
-    file.content.touched(wall);
     if after >= batch_bytes {
         file.back.wanted = file.back.writes;
     }
     if let Some(sync) = file.back.fsync_predictor.wrote() {
         file.back.want(file.back.writes, sync.data_only);
     }
-    let mtime = file.content.mtime;
-    let first = file.back.since.is_none();
-    file.back.since.get_or_insert(now);
     let waits = flags.sync || flags.direct;
     if waits {
         let target = file.back.writes;
@@ -138,14 +128,30 @@ pub(in crate::content) fn buffer(
         cx.files.note_awaited(ino, now);
     }
     cx.files.dirty_bytes = cx.files.dirty_bytes + after - before;
-    cx.metadata.hints.observe_time(mtime);
-    if first {
-        cx.env.timers.set(write_back_due(now), Wake::File(ino));
-    }
     if !waits {
         replies::send(cx, *id, Ok(reply));
     }
     Started::Yes
+}
+
+/// Counts a buffered change of the content, dates it, and schedules its write-back.
+pub(super) fn note_buffered(cx: &mut ContentContext<'_>, ino: Ino, call: CallId) {
+    let now = cx.env.now;
+    cx.files.writes += 1;
+    cx.files.unsaved.touch(ino);
+    let file = cx.files.file(ino);
+    file.keeps_set_id =
+        cx.env.context(call).keeps_set_id && (file.keeps_set_id || !file.is_dirty());
+    file.back.writes += 1;
+    file.back.last_data_write = file.back.writes;
+    file.opened_for_writing = None;
+    let hints = &mut cx.metadata.hints;
+    file.content.touched(now.wall.or_seen(hints.latest_time()));
+    hints.observe_time(file.content.mtime);
+    if file.back.since.is_none() {
+        file.back.since = Some(now.mono);
+        cx.env.timers.set(write_back_due(now.mono), Wake::File(ino));
+    }
 }
 
 /// Backpressure: whether a write may be buffered now.
@@ -256,6 +262,8 @@ pub(in crate::content) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino
     file.back.since = None;
     file.back.group_commit.on_started(now);
     let upto = file.back.writes;
+    let inline = inline::write_back(cx, ino);
+    let file = cx.files.file(ino);
     // An overwrite in a sparse file may fill a hole, which its commit must report.
     let may_fill = file
         .content
@@ -269,7 +277,7 @@ pub(in crate::content) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino
         .pieces()
         .next()
         .map(|(offset, _)| offset);
-    if file.content.size > INLINE_BYTES_MAX as u64
+    if inline.is_none()
         && first.is_some_and(|offset| offset < CHUNK_BYTES)
         && file.allows(LeaseKind::Exclusive, now)
     {
@@ -279,7 +287,15 @@ pub(in crate::content) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino
     let data = &file.back.in_flight;
     let appends = file.tail.plan(&file.content, data, allowed, now);
     let leaves_size = matches!(appends.as_ref().and_then(Plan::back), Some(Step::Data(_)));
-    let plan = appends.unwrap_or_else(|| plan::write_back(&file.content, data, may_defer_times));
+    let plan = appends
+        .or_else(|| inline.map(|op| Plan::from([Step::Content(op)])))
+        .unwrap_or_else(|| {
+            let mut plan = plan::write_back(&file.content, data, may_defer_times);
+            if let Some(op) = inline::truncation(&file.content) {
+                plan.push_front(Step::Content(op));
+            }
+            plan
+        });
     if leaves_size || plan::leaves_time(&plan) && file.is_behind() {
         // Count the deferred size or mtime now, so that a concurrent sync or flush can wait for it.
         file.back.writes += 1;

@@ -24,7 +24,7 @@
 //! | 0x11 | entry | place of the name, directory, cookie | meta |
 //! | 0x12 | fragment | first place of the bucket in this region, directory | meta |
 //! | 0x13 | extended attribute | place, ino, name | meta |
-//! | 0x14 | inline content, link target | place, ino | meta |
+//! | 0x14 | inline content, link target | place, ino; the number of a later record | meta |
 //! | 0x15 | chunk run | place, ino, first chunk | meta |
 //! | 0x16 | locks | place, ino | meta |
 //! | 0x17 | orphan | place, ino | meta |
@@ -224,10 +224,23 @@ pub fn place_of(key: &[u8]) -> Option<Place> {
     Some(Place(u32::from_be_bytes(*place)))
 }
 
-/// The key of a record that exists once per inode: inode, inline content, locks or orphan.
+/// The key of a record that exists once per inode: inode, link target, locks or orphan.
 #[must_use]
 pub fn of_inode(kind: Kind, ino: Ino) -> Vec<u8> {
     Key::at(kind, ino.place()).u64(ino.0).0
+}
+
+/// A record of a file's inline content, counted from 0. Only the later ones have their number in the key.
+#[must_use]
+pub fn inline(ino: Ino, number: u8) -> Vec<u8> {
+    let first = Key::at(Kind::Inline, ino.place()).u64(ino.0);
+    if number == 0 { first } else { first.u8(number) }.0
+}
+
+/// Whether this is the key of an [`inline`] record other than a file's first.
+#[must_use]
+pub fn is_later_inline(key: &[u8]) -> bool {
+    key.first() == Some(&(Kind::Inline as u8)) && key.len() == inline(Ino(0), 1).len()
 }
 
 /// A bucket's directory lease.

@@ -49,6 +49,7 @@ impl Extract {
                 if is_content && key::number(&key, 0).is_some_and(|ino| saved.contains(&ino)) {
                     sink(key, value)?;
                 } else if is(Kind::Xattr)
+                    || key::is_later_inline(&key)
                     || is_old_of(&key, Kind::Xattr)
                     || is_old_of(&key, Kind::Inline)
                 {

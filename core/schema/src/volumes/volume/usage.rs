@@ -95,9 +95,25 @@ impl QuotaTable {
 
 /// Signed sums of bytes and inodes by volume: a region's usage, or a change to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally(BTreeMap<VolumeId, [i128; 2]>);
+pub struct Tally {
+    sums: BTreeMap<VolumeId, [i128; 2]>,
+    /// The bytes that count against the region's [budget for inline files](crate::inline::budget_bytes).
+    inline_bytes: i128,
+}
 
 impl Tally {
+    /// Counts a change to what one inode takes of the budget for inline files.
+    pub fn replace_inline(&mut self, before_bytes: u64, after_bytes: u64) {
+        self.inline_bytes += i128::from(after_bytes) - i128::from(before_bytes);
+    }
+
+    /// Whether a region with these sums has used up its budget for inline files.
+    #[must_use]
+    pub fn is_inline_full(&self) -> bool {
+        let inodes = self.volumes().map(|(_, usage)| usage.files).sum();
+        self.inline_bytes >= i128::from(crate::inline::budget_bytes(inodes))
+    }
+
     /// Counts a change to one inode; `None` where it does not exist.
     pub fn replace(&mut self, before: Option<(VolumeId, Usage)>, after: Option<(VolumeId, Usage)>) {
         if before == after {
@@ -115,7 +131,8 @@ impl Tally {
 
     /// Adds all of another tally.
     pub fn merge(&mut self, other: &Self) {
-        for (volume, by) in &other.0 {
+        self.inline_bytes += other.inline_bytes;
+        for (volume, by) in &other.sums {
             self.shift(*volume, *by);
         }
     }
@@ -123,21 +140,21 @@ impl Tally {
     /// One volume's sums; negative ones read as zero.
     #[must_use]
     pub fn of(&self, volume: VolumeId) -> Usage {
-        let sums = self.0.get(&volume).copied().unwrap_or_default();
+        let sums = self.sums.get(&volume).copied().unwrap_or_default();
         let [bytes, files] = sums.map(|sum| u64::try_from(sum.max(0)).unwrap_or(u64::MAX));
         Usage { bytes, files }
     }
 
     /// The sums of all volumes that have any.
     pub fn volumes(&self) -> impl Iterator<Item = (VolumeId, Usage)> {
-        self.0.keys().map(|volume| (*volume, self.of(*volume)))
+        self.sums.keys().map(|volume| (*volume, self.of(*volume)))
     }
 
     fn shift(&mut self, volume: VolumeId, [bytes, files]: [i128; 2]) {
-        let sums = self.0.entry(volume).or_default();
+        let sums = self.sums.entry(volume).or_default();
         *sums = [sums[0] + bytes, sums[1] + files];
         if *sums == [0, 0] {
-            self.0.remove(&volume);
+            self.sums.remove(&volume);
         }
     }
 }
