@@ -63,7 +63,7 @@ pub(super) struct RegionMap {
 impl RegionMap {
     /// Records what a successful metadata response reports about its region's budget for inline files.
     pub(super) fn note_inline_budget(&mut self, route: &Route) {
-        match route.payload.is_empty() {
+        match polyfs_schema::early::EarlyReply::rest_of(&route.payload).is_empty() {
             true => self.inline_full.remove(&route.group),
             false => self.inline_full.insert(route.group),
         };

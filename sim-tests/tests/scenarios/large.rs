@@ -87,7 +87,8 @@ async fn scatter_leaders(bed: &Testbed) {
             .filter(|it| it.is_leader())
         {
             let voters = Vec::from_iter(replica.state().voters());
-            let drawn = usize::try_from(bed.world().random() % voters.len() as u64).unwrap();
+            let drawn =
+                usize::try_from(bed.world().random() % voters.len() as u64).expect("an index");
             if voters[drawn] != replica.id() {
                 let raft = replica.raft();
                 raft.trigger()

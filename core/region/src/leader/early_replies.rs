@@ -93,7 +93,8 @@ fn predict(
     );
     let response = completion::with_grants(&mut cx.with_state(&after), &operation, answer.clone())?;
     let position = LogPosition { index, ..applied };
-    let payload = codec::encode(&EarlyReply { position, victim });
+    let mut payload = codec::encode(&EarlyReply { position, victim });
+    payload.extend(cx.env.inline_full_mark());
     cx.env
         .respond_with_payload(operation.asker(), response, payload.into());
     cx.env.restore_job(token, Job::Answered(operation, answer));

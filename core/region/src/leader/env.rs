@@ -278,9 +278,14 @@ impl Env {
             payload.extend((wants_pace && self.level >= Level::PACED_COPIES).then_some(1));
         } else if matches!(answer, Answer::Meta(Ok(_)) | Answer::Viewed(..)) {
             // Every grant has it, so a mount knows before it writes.
-            payload.extend((self.is_inline_full && self.level >= Level::INLINE_EDITS).then_some(1));
+            payload.extend(self.inline_full_mark());
         }
         self.respond_with_payload(asker, answer, payload.into());
+    }
+
+    /// The last byte of a metadata response's payload while the budget for inline files is used up.
+    pub(super) fn inline_full_mark(&self) -> Option<u8> {
+        (self.is_inline_full && self.level >= Level::INLINE_EDITS).then_some(1)
     }
 
     /// Responds to a query with exactly this payload.

@@ -67,6 +67,7 @@ fn is_repeatable(op: &MetaOp) -> bool {
         matches!(
             change,
             ContentOp::WriteInline { .. }
+                | ContentOp::EditInline(_)
                 | ContentOp::Commit { .. }
                 | ContentOp::Truncate { .. }
                 | ContentOp::Times { .. }

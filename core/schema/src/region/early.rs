@@ -63,4 +63,10 @@ impl EarlyReply {
     pub fn of(payload: &[u8]) -> Option<Self> {
         codec::decode_prefix(payload).map(|(it, _)| it)
     }
+
+    /// The part of a response's payload that follows the early reply, or all of it if there is none.
+    #[must_use]
+    pub fn rest_of(payload: &[u8]) -> &[u8] {
+        codec::decode_prefix::<Self>(payload).map_or(payload, |(_, len)| &payload[len..])
+    }
 }
