@@ -25,9 +25,9 @@ pub const REPLICAS_DEFAULT: &str = "default";
 
 /// The name of the setting that gives new volumes their metadata mode. Admin clients apply it.
 pub const DEFAULT_METADATA: &str = "default_metadata";
-/// Its default.
+/// Its value for replies after the commit.
 pub const DURABLE: &str = "durable";
-/// Its value for replies before the commit. Earlier releases read it as [`DURABLE`].
+/// Its default, for replies before the commit. Earlier releases read it as [`DURABLE`].
 pub const REPLICATED: &str = "replicated";
 /// Its value for replies from the mount.
 pub const DEFERRED: &str = "deferred";
@@ -268,9 +268,9 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
         name: DEFAULT_METADATA.into(),
         value: stored
             .get(DEFAULT_METADATA)
-            .map_or(DURABLE, String::as_str)
+            .map_or(REPLICATED, String::as_str)
             .into(),
-        default: DURABLE.into(),
+        default: REPLICATED.into(),
         help: SettingHelp::DefaultMetadata.released_text(),
     };
     ALL.map(line).into_iter().chain([metadata, scrub]).collect()

@@ -12,7 +12,9 @@ use polyfs_region::{self as region, Root};
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Salt};
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::node::{Node, NodeError};
 
@@ -73,6 +75,9 @@ pub async fn bootstrap<R: Runtime>(node: &Node<R>, config: &Bootstrap) -> Result
     };
     let mut state = MasterState::found(me.cluster, founder, ROOT);
     state.level = node.links().gate().known().newest;
+    let is_replicated = state.level >= Level::EARLY_REPLIES;
+    let settings = VolumeSettings::default().with(Setting::ReplicatedMetadata, is_replicated);
+    state.catalog.configure(VolumeId::DEFAULT, settings);
     let root = Root {
         ino: ROOT,
         salt: Salt(runtime.random()),

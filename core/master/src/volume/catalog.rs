@@ -313,7 +313,8 @@ impl Catalog {
         self.settings.iter().map(|(id, settings)| (*id, *settings))
     }
 
-    pub(crate) fn configure(&mut self, id: VolumeId, settings: VolumeSettings) {
+    /// Replaces a volume's settings. Outside the log, only the bootstrap may do so.
+    pub fn configure(&mut self, id: VolumeId, settings: VolumeSettings) {
         match settings == VolumeSettings::default() {
             true => self.settings.remove(&id),
             false => self.settings.insert(id, settings),
