@@ -1,7 +1,8 @@
-// Delays the disk operations of the process that preloads it. src/slow_disk.rs builds and controls it.
+// Gives the process that preloads it a slow disk and a boot ID of its own. src/slow_disk.rs builds and controls it.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,6 +27,18 @@ __attribute__((constructor)) static void map_control(void) {
         _exit(1);
     }
     close(fd);
+}
+
+// Nodes that share a boot ID are one machine, and never reply from memory.
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
+    va_end(rest);
+    if (strcmp(path, "/proc/sys/kernel/random/boot_id") == 0) {
+        path = getenv("POLYFS_BOOT_ID");
+    }
+    return (int)syscall(SYS_openat, AT_FDCWD, path, flags, mode);
 }
 
 static uint64_t now_ms(void) {

@@ -120,8 +120,8 @@ struct Run {
     /// Give the cluster a secret, so that every connection uses TLS
     #[arg(long)]
     secure: bool,
-    /// The volume's metadata mode: durable or deferred
-    #[arg(long, default_value = "durable", value_name = "MODE")]
+    /// The volume's metadata mode: replicated or deferred
+    #[arg(long, default_value = "replicated", value_name = "MODE")]
     metadata: Metadata,
     /// For the workload `features`: use these instead of a random subset
     #[arg(long, value_delimiter = ',', value_name = "LIST")]

@@ -6,6 +6,8 @@ pub(crate) mod admin;
 mod changes;
 pub(crate) mod gray;
 
+use std::time::Duration;
+
 use anyhow::Result;
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
@@ -16,6 +18,7 @@ use self::gray::GrayFault;
 use crate::cluster::Cluster;
 use crate::log::Reach;
 use crate::network::Machine;
+use crate::slow_disk::Latencies;
 
 /// What ends a fault, without waiting for the nodes that it starts; the network heals anyway.
 pub(crate) type Undo = Box<dyn FnOnce(&mut Cluster) -> Result<()>>;
@@ -63,7 +66,7 @@ impl Nemesis {
 
     /// Whether it delays disk operations.
     pub(crate) fn slows_disks(&self) -> bool {
-        ["slow-sync", "data-disk", "slow-reads"].contains(&self.name)
+        ["power-cut", "slow-sync", "data-disk", "slow-reads"].contains(&self.name)
     }
 }
 
@@ -118,6 +121,11 @@ pub(crate) const TABLE: &[Nemesis] = &[
             });
             Ok(harm?.reaching(Reach::Majority))
         },
+    ),
+    nemesis(
+        "power-cut",
+        "all nodes, or a node and a mount, killed while their syncs lag, so that they lose what is in memory",
+        power_cut,
     ),
     nemesis(
         "halves",
@@ -386,6 +394,22 @@ pub(crate) fn one_of(
     let name = names.choose(random).expect("there are some");
     let nemesis = TABLE.iter().find(|nemesis| nemesis.name == *name);
     (nemesis.expect("a name of the table").begin)(cluster, random)
+}
+
+/// Syncs are delayed before they write. So leaders reply from memory, and a kill loses those entries.
+fn power_cut(cluster: &mut Cluster, random: &mut ChaCha8Rng) -> Result<Harm> {
+    let set_syncs = |cluster: &Cluster, sync_ms| {
+        let latencies = Latencies {
+            sync_ms,
+            ..Latencies::default()
+        };
+        (0..cluster.size()).try_for_each(|node| cluster.slow_disks()?.set(node, latencies))
+    };
+    set_syncs(cluster, 40)?;
+    std::thread::sleep(Duration::from_secs(2));
+    let harm = one_of(&["restart-all", "machine"], cluster, random)?;
+    set_syncs(cluster, 0)?;
+    Ok(harm)
 }
 
 /// Of the ways between several nodes.

@@ -1,4 +1,5 @@
 //! Slow disks for real nodes: a preloaded library, `slow_disk.c`, delays their system calls as a control file says.
+//! It also gives each node a boot ID, so that they count as separate machines.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -26,7 +27,7 @@ pub(crate) struct Latencies {
     pub(crate) data_write_ms: u32,
 }
 
-/// The library, and a control file for each node.
+/// The library, and a control file and a boot ID for each node.
 #[derive(Clone)]
 pub(crate) struct SlowDisks {
     home: PathBuf,
@@ -44,6 +45,8 @@ impl SlowDisks {
         let disks = Self { home: home.into() };
         for node in 0..nodes {
             std::fs::write(disks.control(node), [0; FLAG_OFFSET + 4])?;
+            let boot_id = std::fs::read("/proc/sys/kernel/random/uuid")?;
+            std::fs::write(disks.boot_id(node), boot_id)?;
         }
         Ok(disks)
     }
@@ -52,10 +55,15 @@ impl SlowDisks {
         self.home.join(format!("latencies-{node}"))
     }
 
+    fn boot_id(&self, node: usize) -> PathBuf {
+        self.home.join(format!("boot-id-{node}"))
+    }
+
     /// Makes the command of a node load the library.
     pub(crate) fn preload(&self, node: usize, command: &mut Command) {
         command.env("LD_PRELOAD", self.home.join(LIBRARY));
         command.env("POLYFS_SLOW_DISK", self.control(node));
+        command.env("POLYFS_BOOT_ID", self.boot_id(node));
     }
 
     /// Sets the latencies of a node that has started, also for its operations in progress.

@@ -30,8 +30,8 @@ pub(crate) struct Arguments {
     /// Of the machine floor: how much goes wrong [default: each in turn]
     #[arg(long, value_enum)]
     weather: Option<Weather>,
-    /// The volume's metadata mode: durable or deferred
-    #[arg(long, default_value = "durable", value_name = "MODE")]
+    /// The volume's metadata mode: replicated or deferred
+    #[arg(long, default_value = "replicated", value_name = "MODE")]
     metadata: Metadata,
     /// Of the sequence floor: the most operations in one [default: 2]
     #[arg(long)]
@@ -211,7 +211,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         "--weather is the machine floor's: the others draw their faults by the seed"
     );
     ensure!(
-        arguments.metadata == Metadata::Durable
+        arguments.metadata == Metadata::Replicated
             || (matches!(floor, Floor::Machine | Floor::Cluster) && !arguments.explain),
         "--metadata deferred needs --floor machine or cluster, and does not support --explain"
     );
@@ -408,7 +408,7 @@ impl Swarm {
 pub(crate) fn command_line(floor: Floor, depth: Option<u8>, metadata: Metadata) -> String {
     let depth = depth.map_or(String::new(), |depth| format!(" --depth {depth}"));
     let metadata = match metadata {
-        Metadata::Durable => "",
+        Metadata::Replicated => "",
         Metadata::Deferred => " --metadata deferred",
     };
     format!("cargo xtask sim --floor {}{depth}{metadata}", floor.name())
@@ -443,7 +443,7 @@ impl Finder {
     pub(crate) fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
         let mut command = process::command(&self.binary);
         command.args(match self.metadata {
-            Metadata::Durable => tests_of(self.floor, self.weather),
+            Metadata::Replicated => tests_of(self.floor, self.weather),
             Metadata::Deferred => vec![format!(
                 "deferred::crash_seeds_{}",
                 self.weather.map_or("", Weather::name)

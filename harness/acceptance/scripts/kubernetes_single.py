@@ -190,8 +190,8 @@ def check_abandoned_pod(node: Node) -> None:
 def check_default_metadata() -> None:
     fast = storage_class("fast", parameters={"metadata": "deferred"})
     asked = claim("asked", RWX, storageClassName="fast")
-    apply(fast, claim("durable", RWX), claim("database", RWO), asked)
-    names = [volume_of(it) for it in ("durable", "database", "asked")]
+    apply(fast, claim("plain", RWX), claim("database", RWO), asked)
+    names = [volume_of(it) for it in ("plain", "database", "asked")]
     until(
         "the claims are provisioned",
         lambda: all(request("GET", f"persistentvolumes/{it}") for it in names),
@@ -201,7 +201,7 @@ def check_default_metadata() -> None:
         found = volumes()
         return [found[it]["metadata"] for it in names]
 
-    assert modes() == ["durable", "deferred", "deferred"]
+    assert modes() == ["replicated", "deferred", "deferred"]
     passed("only an exclusive claim defers metadata by default")
 
     # Release 0.4.0 left this. The next leader resets the setting.
@@ -222,10 +222,10 @@ def check_default_metadata() -> None:
 
 
 def check_deletion_guards() -> None:
-    name = volume_of("durable")
+    name = volume_of("plain")
     apply(static_volume("alias", name, RWX))
     sh(f"kubectl annotate --overwrite pv {name} polyfs/kubernetes-cluster=other")
-    sh("kubectl delete pvc durable")
+    sh("kubectl delete pvc plain")
     await_event(name, "the PersistentVolume alias also uses this volume")
     sh("kubectl delete pv alias")
     await_event(name, "another Kubernetes cluster provisioned this volume")
@@ -268,7 +268,7 @@ def check_claims() -> None:
     shared, kept = found[volume_of("shared")], found[volume_of("kept")]
     assert (shared["size"], shared["metadata"], shared["exclusive"]) == (
         8 << 20,
-        "durable",
+        "replicated",
         False,
     )
     assert (kept["files"], kept["exclusive"], kept["writer"]) == (
@@ -476,7 +476,7 @@ def external(node: Node) -> None:
     install()
     await_agents(1)
     assert not node.processes("polyfs", "node")
-    assert volumes()[volume_of("shared")]["metadata"] == "durable"
+    assert volumes()[volume_of("shared")]["metadata"] == "replicated"
     passed("a node mounts an existing cluster, and stores nothing")
 
     agent = "kubectl -n polyfs exec -i ds/polyfs-agent -- polyfs volume"

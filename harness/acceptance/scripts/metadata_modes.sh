@@ -28,6 +28,9 @@ trap 'echo "failed: $BASH_COMMAND"' ERR
 trap stop EXIT
 
 mkdir mnt
+start
+has replicated default
+stop
 start --metadata deferred
 has deferred default
 stop
@@ -37,12 +40,12 @@ stop
 start --metadata durable
 has durable default
 
-creates durable plain
+creates replicated plain
 creates deferred exclusive --exclusive
 creates durable careful --exclusive --metadata durable
 creates durable careful --exclusive
 "$polyfs" volume set plain --exclusive
-has durable plain
+has replicated plain
 "$polyfs" volume clone exclusive shared --exclusive=false
 has durable shared
 "$polyfs" volume clone exclusive asked --exclusive=false --metadata deferred
@@ -50,7 +53,7 @@ has deferred asked
 "$polyfs" volume set exclusive --exclusive=false
 has durable exclusive
 
-[ "$("$polyfs" settings get default_metadata)" = durable ]
+[ "$("$polyfs" settings get default_metadata)" = replicated ]
 code=0
 "$polyfs" settings set default_metadata fast || code=$?
 [ $code = 2 ]
@@ -58,6 +61,8 @@ code=0
 creates deferred later
 creates durable chosen --metadata durable
 creates durable chosen
+"$polyfs" settings set default_metadata durable
+creates durable careful-by-default
 "$polyfs" settings set default_metadata replicated
 creates replicated early
 "$polyfs" volume set later --metadata replicated

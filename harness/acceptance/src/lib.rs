@@ -45,8 +45,8 @@ pub struct Arguments {
     /// How many tests run at a time
     #[arg(long, default_value_t = schedule::JOBS)]
     jobs: usize,
-    /// The volume's metadata mode: durable, or deferred, which runs only the suites and mount tests
-    #[arg(long, default_value = "durable", value_name = "MODE")]
+    /// The volume's metadata mode: replicated, or deferred, which runs only the suites and mount tests
+    #[arg(long, default_value = "replicated", value_name = "MODE")]
     metadata: Metadata,
     /// Run only the tests with Docker engines, on Docker 28, which is downloaded if necessary
     #[arg(long)]
@@ -125,7 +125,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let pattern = arguments.only.as_deref().unwrap_or_default();
     let applies = |test: &&TestCase| {
         let is_deferred = DEFERRED.iter().any(|it| it.id == test.id);
-        (arguments.metadata == Metadata::Durable || is_deferred)
+        (arguments.metadata == Metadata::Replicated || is_deferred)
             && (!arguments.docker28 || test.uses_docker())
     };
     let mut tests = selected(pattern);

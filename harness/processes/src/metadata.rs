@@ -5,9 +5,9 @@ use std::str::FromStr;
 /// A value of `polyfs volume set --metadata`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Metadata {
-    /// A metadata call is durable when it returns.
+    /// No single failure loses a change that has returned.
     #[default]
-    Durable,
+    Replicated,
     /// A crashed mount may lose its last changes.
     Deferred,
 }
@@ -27,7 +27,7 @@ impl Metadata {
     /// Its name on command lines.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Durable => "durable",
+            Self::Replicated => "replicated",
             Self::Deferred => "deferred",
         }
     }
@@ -37,9 +37,9 @@ impl FromStr for Metadata {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        [Self::Durable, Self::Deferred]
+        [Self::Replicated, Self::Deferred]
             .into_iter()
             .find(|mode| mode.name() == name)
-            .ok_or("use durable or deferred")
+            .ok_or("use replicated or deferred")
     }
 }

@@ -106,7 +106,7 @@ fn deploy(setup: &Setup, features: &Features, log: &Log) -> Result<Deployment> {
     };
     let metadata = match features.has(Feature::Deferred) {
         true => Metadata::Deferred,
-        false => Metadata::Durable,
+        false => Metadata::Replicated,
     };
     for name in names {
         let local = features.has(Feature::Pools).then_some("--local");

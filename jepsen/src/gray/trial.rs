@@ -86,7 +86,7 @@ impl<'a> Trial<'a> {
             // TLS handshakes are the most expensive work of a starved node.
             secure: matches!(script, Script::Slow(GrayFault::Starved)),
             node_arguments: Vec::from_iter(has_log_disk.then_some(logs)),
-            metadata: Metadata::Durable,
+            metadata: Metadata::Replicated,
             cache: Cache::Bypassed,
         };
         let mut cluster = Cluster::start(&plan, &Log::new())?;

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::activity::Activity;
 use super::site::{
-    CRASHING_WRITER, DEFERRED_WRITER, DURABLE_WRITER, LASTING_NODES, NODES, mount_command,
+    CRASHING_WRITER, DEFERRED_WRITER, LASTING_NODES, NODES, REPLICATED_WRITER, mount_command,
 };
 use crate::cluster::{HEAL_LIMIT, until};
 use crate::deployment::Deployment;
@@ -79,7 +79,7 @@ fn join_and_drain(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> 
 /// The mount loses its session, and has to open a new one.
 fn pause_mount(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let mount = if random.random() {
-        DURABLE_WRITER
+        REPLICATED_WRITER
     } else {
         DEFERRED_WRITER
     };

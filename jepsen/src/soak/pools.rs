@@ -40,7 +40,7 @@ pub(super) fn churn(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()
 /// A clone raises the replicas of its origin's pool, and outlives the origin.
 fn clone_across_pools(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let (origin, clone) = ("origin", "borrower");
-    site.create_volume(origin, Metadata::Durable, &["--replicas=1"])?;
+    site.create_volume(origin, Metadata::Replicated, &["--replicas=1"])?;
     site.write_some(origin, random)?.stop()?;
     let image = site.check_volume(origin)?;
     await_copies(&site.cluster, origin, |nodes| nodes == 1)?;

@@ -130,8 +130,8 @@ impl Soak {
             });
             let name = name.with_context(|| format!("round {round}"))?;
             std::thread::sleep(LEASES_RETURNED);
-            let sample = site::check_and_begin_round(&mut site).and_then(|durable| {
-                services.check(&site, &durable)?;
+            let sample = site::check_and_begin_round(&mut site).and_then(|replicated| {
+                services.check(&site, &replicated)?;
                 probes.sample(&site, &services)
             });
             let sample = sample.with_context(|| format!("after round {round} ({name})"))?;

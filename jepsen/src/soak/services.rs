@@ -9,7 +9,7 @@ use polyfs_processes::{self as processes, Daemon};
 use serde_json::Value;
 
 use super::site::{
-    DEFERRED, DURABLE, DURABLE_WRITER, HTTP_ADDRESS, LASTING_NODES, SCHEDULED_SNAPSHOTS,
+    DEFERRED, HTTP_ADDRESS, LASTING_NODES, REPLICATED, REPLICATED_WRITER, SCHEDULED_SNAPSHOTS,
 };
 use crate::cluster::{HEAL_LIMIT, until};
 use crate::deployment::image::Image;
@@ -35,9 +35,9 @@ pub(super) struct Services {
 }
 
 impl Services {
-    /// The mirror and the watcher follow the durable volume. A second reader would keep the other from deferring.
+    /// The mirror and the watcher follow the replicated volume. A second reader would keep the other from deferring.
     pub(super) fn start(site: &Deployment) -> Result<Self> {
-        let (driver, volume) = (&site.cluster.driver, DURABLE);
+        let (driver, volume) = (&site.cluster.driver, REPLICATED);
         let start = |arguments: &[&str]| {
             let log = site.plan.home.join(format!("{}.log", arguments[0]));
             Daemon::start(arguments[0], &mut driver.command(arguments), &log)
@@ -65,14 +65,14 @@ impl Services {
         until("the watcher has started", || {
             Ok(services.watcher.output().contains("watching volume"))
         })?;
-        check_mirror(site, &site.check_mount(DURABLE_WRITER)?)?;
+        check_mirror(site, &site.check_mount(REPLICATED_WRITER)?)?;
         Ok(services)
     }
 
-    /// `durable` is the content of that volume. No writer may be running.
-    pub(super) fn check(&mut self, site: &Deployment, durable: &Image) -> Result<()> {
+    /// `replicated` is the content of that volume. No writer may be running.
+    pub(super) fn check(&mut self, site: &Deployment, replicated: &Image) -> Result<()> {
         self.check_watcher(site)?;
-        check_mirror(site, durable).with_context(|| self.mirror.output())?;
+        check_mirror(site, replicated).with_context(|| self.mirror.output())?;
         self.check_metrics(site)?;
         self.check_schedule(site)?;
         let cached = disk::allocated_bytes(Path::new(&site.file(CACHE_DIRECTORY)), "")?;
@@ -87,7 +87,7 @@ impl Services {
 
     fn check_watcher(&mut self, site: &Deployment) -> Result<()> {
         let name = format!("marker-{}", self.checks);
-        let path = site.point(DURABLE_WRITER).join(&name);
+        let path = site.point(REPLICATED_WRITER).join(&name);
         std::fs::create_dir(&path)?;
         self.watcher
             .wait_line(&format!("created {name}"), HEAL_LIMIT)?;

@@ -25,26 +25,26 @@ pub(super) const HEAP_REPORTS: &str = "heap";
 pub(super) const SCHEDULED_SNAPSHOTS: usize = 3;
 
 /// The two volumes are named for their metadata modes.
-pub(super) const DURABLE: &str = Metadata::Durable.name();
+pub(super) const REPLICATED: &str = Metadata::Replicated.name();
 pub(super) const DEFERRED: &str = Metadata::Deferred.name();
-pub(super) const VOLUMES: [&str; 2] = [DURABLE, DEFERRED];
+pub(super) const VOLUMES: [&str; 2] = [REPLICATED, DEFERRED];
 
-pub(super) const DURABLE_WRITER: usize = 0;
+pub(super) const REPLICATED_WRITER: usize = 0;
 pub(super) const DEFERRED_WRITER: usize = 1;
-/// A second writer of the durable volume. Only its worker is ever replaced.
+/// A second writer of the replicated volume. Only its worker is ever replaced.
 pub(super) const CRASHING_WRITER: usize = 2;
 /// Only one task uses it, so it is dormant most of the time. Its directory holds the cold files.
 pub(super) const IDLE_MOUNT: usize = 3;
 const DEFERRED_READER: usize = 4;
 /// The name and the volume of each mount.
 pub(super) const MOUNTS: [(&str, &str); 5] = [
-    ("durable", DURABLE),
+    ("replicated", REPLICATED),
     ("deferred", DEFERRED),
-    ("crashing", DURABLE),
-    ("idle", DURABLE),
+    ("crashing", REPLICATED),
+    ("idle", REPLICATED),
     ("reader", DEFERRED),
 ];
-pub(super) const WRITERS: [usize; 3] = [DURABLE_WRITER, DEFERRED_WRITER, CRASHING_WRITER];
+pub(super) const WRITERS: [usize; 3] = [REPLICATED_WRITER, DEFERRED_WRITER, CRASHING_WRITER];
 
 /// Cold files stay unchanged long enough to be sealed.
 pub(super) const COLD_FILES: usize = 3;
@@ -65,7 +65,7 @@ pub(super) fn start(binary: &Path, home: &Path) -> Result<Deployment> {
         heap_reports: Some(heap_reports),
         secure: true,
         node_arguments: vec![format!("--http={HTTP_ADDRESS}")],
-        metadata: Metadata::Durable,
+        metadata: Metadata::Replicated,
         cache: Cache::Bypassed,
     };
     let options = Options {
@@ -75,11 +75,15 @@ pub(super) fn start(binary: &Path, home: &Path) -> Result<Deployment> {
     };
     let mut site = Deployment::start(plan, options, &Log::new())?;
     // One uses the shared regions, and the other a pool.
-    site.create_volume(DURABLE, Metadata::Durable, &["--metadata", DURABLE])?;
+    site.create_volume(
+        REPLICATED,
+        Metadata::Replicated,
+        &["--metadata", REPLICATED],
+    )?;
     let pooled = ["--metadata", DEFERRED, "--local"];
     site.create_volume(DEFERRED, Metadata::Deferred, &pooled)?;
     let quota = format!("--size={AMPLE_QUOTA}");
-    site.admin(&["volume", "set", DURABLE, &quota, "--erasure-after=10s"])?;
+    site.admin(&["volume", "set", REPLICATED, &quota, "--erasure-after=10s"])?;
     let schedule = format!("15s:{SCHEDULED_SNAPSHOTS}");
     site.admin(&["volume", "set", DEFERRED, "--schedule", &schedule])?;
     for (mount, (_, volume)) in MOUNTS.into_iter().enumerate() {
@@ -104,7 +108,7 @@ pub(super) fn mount_command(site: &Deployment, name: &str, mount: usize) -> Comm
 pub(super) fn cold_writer(site: &Deployment) -> Writer {
     Writer {
         directory: image::directory_of(IDLE_MOUNT),
-        ..site.writer(DURABLE_WRITER)
+        ..site.writer(REPLICATED_WRITER)
     }
 }
 
@@ -125,7 +129,7 @@ pub(super) fn await_service(site: &Deployment) -> Result<()> {
 /// Checks the content of both volumes, and makes it the base of the next round. No writer may be running.
 ///
 /// That keeps the ledgers small, and lets the writers remove the files whose removal failed during a fault.
-/// Returns the durable volume's content.
+/// Returns the replicated volume's content.
 pub(super) fn check_and_begin_round(site: &mut Deployment) -> Result<Image> {
     for mount in WRITERS {
         // The first attempt fails if a fault has lost unsynced writes.
@@ -142,7 +146,7 @@ pub(super) fn check_and_begin_round(site: &mut Deployment) -> Result<Image> {
         Ok(image)
     };
     check_both(DEFERRED_WRITER, DEFERRED_READER)?;
-    let image = check_both(DURABLE_WRITER, CRASHING_WRITER)?;
+    let image = check_both(REPLICATED_WRITER, CRASHING_WRITER)?;
     none(site.log.noted().violations)?;
     site.log = Log::new();
     Ok(image)

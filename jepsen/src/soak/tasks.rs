@@ -18,8 +18,8 @@ use rand_chacha::ChaCha8Rng;
 use super::activity::Activity;
 use super::pools;
 use super::site::{
-    COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, DURABLE, DURABLE_WRITER, IDLE_MOUNT, VOLUMES,
-    cold_writer, none,
+    COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, IDLE_MOUNT, REPLICATED, REPLICATED_WRITER,
+    VOLUMES, cold_writer, none,
 };
 use crate::client::Cache;
 use crate::cluster::{HEAL_LIMIT, until};
@@ -44,7 +44,7 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("split", split).once(),
     Activity::new("mix", mix),
     Activity::new("locks", contend_for_locks),
-    Activity::new("quota", |site, _| site.exhaust_quota(DURABLE)),
+    Activity::new("quota", |site, _| site.exhaust_quota(REPLICATED)),
     Activity::new("token", revoke_token),
     Activity::new("snapshot", snapshot),
     Activity::new("clone-restore", clone_and_restore),
@@ -73,9 +73,9 @@ fn split(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
 /// Two mounts make calls of every kind in one directory. Their history must be linearizable.
 fn mix(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
     let (log, seed) = (Log::new(), random.random());
-    let seats = [DURABLE_WRITER, CRASHING_WRITER].map(|mount| {
+    let seats = [REPLICATED_WRITER, CRASHING_WRITER].map(|mount| {
         let directory = site.point(mount).join("mix");
-        Seat::new(&directory, Cache::Bypassed, Metadata::Durable, &log)
+        Seat::new(&directory, Cache::Bypassed, Metadata::Replicated, &log)
     });
     DirBuilder::new().mode(0o755).create(seats[0].path())?;
     seats.iter().for_each(Seat::occupy);
@@ -102,7 +102,7 @@ fn mix(site: &mut Deployment, random: &mut ChaCha8Rng) -> Result<()> {
 
 /// Two mounts wait for a lock in turn, and raise a counter under it.
 fn contend_for_locks(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
-    let paths = [DURABLE_WRITER, CRASHING_WRITER].map(|mount| site.point(mount).join("counter"));
+    let paths = [REPLICATED_WRITER, CRASHING_WRITER].map(|mount| site.point(mount).join("counter"));
     for lock in [lock_with_flock, lock_with_fcntl] {
         std::fs::write(&paths[0], 0_u64.to_le_bytes())?;
         std::thread::scope(|scope| {
@@ -147,7 +147,7 @@ fn raise_counter(path: &Path, lock: fn(&File) -> Result<()>) -> Result<()> {
 }
 
 fn revoke_token(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
-    let id = site.create_token(DURABLE, "revoked")?;
+    let id = site.create_token(REPLICATED, "revoked")?;
     let mount = site.mount_temporarily(&["--token-file", &site.file("revoked")])?;
     let path = mount.point.join("by-token");
     std::fs::create_dir(&path)?;
@@ -200,8 +200,8 @@ fn back_up(site: &mut Deployment, _: &mut ChaCha8Rng) -> Result<()> {
     let (target, restored) = (site.file(REPOSITORY), site.file("restored"));
     let passphrase = site.save_private("passphrase", "the passphrase of a soak")?;
     let key = format!("--passphrase-file={passphrase}");
-    let create = ["backup", "create", DURABLE, &target, &key];
-    site.capture(DURABLE, &create, || {
+    let create = ["backup", "create", REPLICATED, &target, &key];
+    site.capture(REPLICATED, &create, || {
         site.admin(&[
             "backup",
             "prune",

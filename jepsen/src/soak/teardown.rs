@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result};
 use super::probes::{gauge, listed, node_file_bytes};
 use super::samples::MIB;
 use super::services::Services;
-use super::site::{DEFERRED, DEFERRED_WRITER, DURABLE, DURABLE_WRITER, MOUNTS, NODES, VOLUMES};
+use super::site::{
+    DEFERRED, DEFERRED_WRITER, MOUNTS, NODES, REPLICATED, REPLICATED_WRITER, VOLUMES,
+};
 use super::tasks::REPOSITORY;
 use crate::cluster::{HEAL_LIMIT, until};
 use crate::deployment::Deployment;
@@ -23,7 +25,7 @@ pub(super) fn run(site: &mut Deployment, services: &Services) -> Result<()> {
     site.cluster.driver.fsck()?;
     site.cluster.driver.ask(&["scrub"], HEAL_LIMIT)?;
     remove_snapshots(site)?;
-    for mount in [DURABLE_WRITER, DEFERRED_WRITER] {
+    for mount in [REPLICATED_WRITER, DEFERRED_WRITER] {
         for entry in std::fs::read_dir(site.point(mount))? {
             let path = entry?.path();
             std::fs::remove_dir_all(&path)
@@ -47,7 +49,7 @@ pub(super) fn run(site: &mut Deployment, services: &Services) -> Result<()> {
 fn remove_snapshots(site: &Deployment) -> Result<()> {
     let repository = site.file(REPOSITORY);
     if Path::new(&repository).exists() {
-        site.admin(&["backup", "forget", DURABLE, &repository])?;
+        site.admin(&["backup", "forget", REPLICATED, &repository])?;
     }
     site.admin(&["snapshot", "schedule", DEFERRED, "none"])?;
     let mut remaining = serde_json::Value::Null;

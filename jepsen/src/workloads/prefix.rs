@@ -1,7 +1,7 @@
 //! Metadata changes in a client's own directories, without pauses, so that a killed mount has some still deferred.
 //!
 //! The changes follow from an ID. The final tree must be the result of a prefix of them, which includes all that fsync,
-//! an unlock or another mount has confirmed. Without a kill, or with durable metadata, it includes all that returned.
+//! an unlock or another mount has confirmed. Without a kill, or unless metadata is deferred, it includes all that returned.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};

@@ -27,7 +27,7 @@ class PolyFs(Filesystem):
         binary: Path,
         network: str,
         *,
-        metadata: str = "durable",
+        metadata: str = "replicated",
         has_secret: bool = False,
         has_disk_key: bool = False,
         is_bridged: bool = False,
@@ -96,7 +96,7 @@ class PolyFs(Filesystem):
         for node in self.hosts:
             self.start_node(node)
         wait_until(f"{self.name} to be healthy", self.is_healthy, pause=1)
-        if self.metadata != "durable":
+        if self.metadata != "replicated":
             self.set_metadata(self.metadata)
         if self.database:
             run(*self.command("volume", "create", self.database, "--for", "database"))

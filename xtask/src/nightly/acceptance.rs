@@ -13,9 +13,9 @@ use crate::{docker28, released};
 
 pub(super) fn open(setup: Setup<'_>, group: Group) -> Result<Suite<'_>> {
     let (flag, metadata) = match group {
-        Group::Long => ("", Metadata::Durable),
+        Group::Long => ("", Metadata::Replicated),
         Group::Deferred => (" --metadata deferred", Metadata::Deferred),
-        Group::Docker28 => (" --docker28", Metadata::Durable),
+        Group::Docker28 => (" --docker28", Metadata::Replicated),
     };
     let binary_flag = setup.binary_flag();
     let replay = move |id: &str| format!("cargo xtask accept --only {id}{flag}{binary_flag}");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::ValueEnum as _;
-use polyfs_processes::metadata::Metadata::{Deferred, Durable};
+use polyfs_processes::metadata::Metadata::{Deferred, Replicated};
 
 use super::setup::{Options, Setup};
 use super::suite::{Outcome, Suite};
@@ -92,16 +92,16 @@ impl Part {
     pub(super) fn definition(self) -> Definition {
         match self {
             Self::Tests => minutes(75, ignored_tests::long),
-            Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Durable, 4_000)),
-            Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Durable, 5_000)),
+            Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Replicated, 4_000)),
+            Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Replicated, 5_000)),
             Self::Scale => minutes(5, ignored_tests::scale),
-            Self::Nodes => minutes(5, |it| seeds::open(it, Floor::Node, Durable, 200)),
-            Self::Clusters => minutes(20, |it| seeds::open(it, Floor::Cluster, Durable, 500)),
-            Self::Features => minutes(55, |it| seeds::open(it, Floor::Features, Durable, 1_000)),
+            Self::Nodes => minutes(5, |it| seeds::open(it, Floor::Node, Replicated, 200)),
+            Self::Clusters => minutes(20, |it| seeds::open(it, Floor::Cluster, Replicated, 500)),
+            Self::Features => minutes(55, |it| seeds::open(it, Floor::Features, Replicated, 1_000)),
             Self::Sequences => minutes(15, seeds::sequences),
             Self::Planted => minutes(50, planted_bugs),
             Self::Fuzz => minutes(10, fuzz_targets),
-            Self::Jepsen => minutes(70, |it| fault_matrix::open(it, Durable)),
+            Self::Jepsen => minutes(70, |it| fault_matrix::open(it, Replicated)),
             Self::Soak => minutes(60, soak::open),
             Self::Exerciser => minutes(30, |it| Ok(exerciser::open(it))),
             Self::Kernels => minutes(35, debian_kernels),

@@ -51,7 +51,7 @@ fn run_seed(finder: &Finder, seed: u64) -> Result<Outcome> {
 
 /// All sequences. They are numbered, so there is no seed to draw.
 pub(super) fn sequences(setup: Setup<'_>) -> Result<Suite<'_>> {
-    let (floor, depth, metadata) = (Floor::Sequence, Some(SEQUENCE_DEPTH), Metadata::Durable);
+    let (floor, depth, metadata) = (Floor::Sequence, Some(SEQUENCE_DEPTH), Metadata::Replicated);
     let starts = (1..SEQUENCES_END).step_by(usize::try_from(SEQUENCE_BATCH)?);
     let batches = starts.map(|start| format!("{start}..{}", start + SEQUENCE_BATCH));
     let command = sim::command_line(floor, depth, metadata);

@@ -42,7 +42,7 @@ fn would_gain(mount: &MountReport) -> bool {
         && time >= Duration::from_nanos(mount.sample.total.latency_nanos / 3)
 }
 
-/// The names of the volumes with durable metadata that have such a mount. Empty if the master does not respond in time.
+/// The names of the volumes that have such a mount, and do not defer. Empty if the master does not respond in time.
 pub(crate) async fn suggestions(access: &ClusterAccess, all: &Collected) -> Vec<String> {
     let gaining = all.mounts.iter().filter(|mount| would_gain(mount));
     let mut names: Vec<_> = gaining.map(|mount| mount.labels.volume.clone()).collect();
@@ -54,7 +54,7 @@ pub(crate) async fn suggestions(access: &ClusterAccess, all: &Collected) -> Vec<
     let Ok(Ok((volumes, settings))) = timeout(MASTER_TIMEOUT, catalog).await else {
         return Vec::new();
     };
-    let is_durable = |id: &VolumeId| {
+    let is_undeferred = |id: &VolumeId| {
         settings
             .get(id)
             .is_some_and(|it| !it.has(Setting::DeferredMetadata))
@@ -62,7 +62,7 @@ pub(crate) async fn suggestions(access: &ClusterAccess, all: &Collected) -> Vec<
     names.retain(|name| {
         volumes
             .iter()
-            .any(|it| it.is_live() && it.record.name == *name && is_durable(&it.id))
+            .any(|it| it.is_live() && it.record.name == *name && is_undeferred(&it.id))
     });
     names
 }
