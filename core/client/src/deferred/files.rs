@@ -11,11 +11,12 @@ use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Reply};
 
-use super::ownership;
 use super::state::{Deferral, Miss};
+use super::{names, ownership};
 use crate::content::state::context::ContentContext;
 use crate::content::state::deferred_files;
 use crate::content::write_back::inline;
+use crate::port::CallId;
 
 #[expect(
     clippy::wildcard_enum_match_arm,
@@ -24,6 +25,7 @@ use crate::content::write_back::inline;
 pub(super) fn answer(
     layer: &mut Deferral,
     cx: &mut ContentContext<'_>,
+    id: CallId,
     ino: Ino,
     call: &Call,
 ) -> Result<Reply, Miss> {
@@ -31,6 +33,7 @@ pub(super) fn answer(
         set, size: None, ..
     } = call
     {
+        request_lease(layer, cx, id, ino)?;
         return set_attr(layer, cx, ino, set.clone());
     }
     let inode = layer.inodes.get(ino).ok_or(Miss::Ordinary)?;
@@ -104,6 +107,25 @@ pub(super) fn answer(
             None => Err(Miss::Ordinary),
         },
         _ => Err(Miss::Ordinary),
+    }
+}
+
+/// Waits for the lease under which a closed inode's attributes can change, so that `chown -R` shares its commits.
+fn request_lease(
+    layer: &mut Deferral,
+    cx: &mut ContentContext<'_>,
+    id: CallId,
+    ino: Ino,
+) -> Result<(), Miss> {
+    if layer.leases.covers(ino) || cx.files.is_open(cx.tasks, ino) {
+        return Ok(());
+    }
+    layer.check_space(cx)?;
+    match cx.metadata.views.attr(ino, cx.env.now.mono) {
+        Some(attr) if attr.kind == FileKind::Directory => {
+            ownership::lease(layer, cx, id, ino).map(drop)
+        }
+        Some(_) | None => names::cover(layer, cx, id, ino),
     }
 }
 

@@ -199,7 +199,7 @@ fn answer(
         | Call::GetXattr { ino, .. }
         | Call::ListXattr { ino }
         | Call::SetXattr { ino, .. }
-        | Call::RemoveXattr { ino, .. } => files::answer(layer, cx, *ino, call),
+        | Call::RemoveXattr { ino, .. } => files::answer(layer, cx, id, *ino, call),
         _ => Err(Miss::Ordinary),
     }
 }

@@ -90,7 +90,7 @@ fn resolve(
 }
 
 /// Ensures that a lease covers a file, which lives in the bucket of the directory that it was created in.
-fn cover(
+pub(super) fn cover(
     layer: &mut Deferral,
     cx: &mut ContentContext<'_>,
     id: CallId,

@@ -238,3 +238,40 @@ fn only_a_walk_that_changes_directories_leases_ahead_and_it_recalls_nothing() {
     empty(&mut cluster, dirs[30].ino);
     assert_eq!(list(&mut cluster, 1, dirs[30].ino), []);
 }
+
+/// `chown -R`. Returns the inodes.
+fn chown(cluster: &mut Cluster, dir: Ino) -> Vec<Ino> {
+    let set = SetAttr {
+        uid: Some(7),
+        ..SetAttr::default()
+    };
+    let mut all = Vec::new();
+    for entry in list(cluster, 0, dir) {
+        let name = entry.name;
+        cluster.call(Call::Lookup { dir, name }).unwrap();
+        if entry.kind == FileKind::Directory {
+            all.extend(chown(cluster, entry.ino));
+        }
+        let call = calls::set_attr(entry.ino, set.clone());
+        all.push(attr(cluster.call(call)).ino);
+    }
+    all
+}
+
+#[test]
+fn changing_the_owner_of_a_tree_waits_less_than_once_in_ten_files() {
+    for (dirs, files) in [(200, 3), (30, 20), (1, 1000)] {
+        let (mut cluster, top, _) = cold_tree(dirs, files);
+        let changed = chown(&mut cluster, top);
+        let waits = cluster.trace.waits;
+        sync(&mut cluster, top).unwrap();
+        let entries = cluster.trace.entries.len();
+        assert!(
+            waits.max(entries) < dirs * files / 10,
+            "{dirs} directories: {waits} waits, {entries} entries"
+        );
+        for ino in changed {
+            assert_eq!(attr(cluster.call_on(1, Call::GetAttr { ino })).uid, 7);
+        }
+    }
+}
