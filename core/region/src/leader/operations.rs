@@ -165,15 +165,35 @@ fn precedes_reassertion(cx: &LeaseContext<'_>, operation: &Operation) -> bool {
         && cx.inheritance.is_unasserted(operation.header.session)
 }
 
-/// Whether it is a resent removal whose name no longer has the same inode. Apply refuses to change an inode whose views were
-/// not recalled, so a name that changes later leads here again.
-fn misses_victim(cx: &LeaseContext<'_>, operation: &Operation) -> Result<bool, KvError> {
+/// Whether a resend would undo what another mount may have done since, and could not notice that.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no other operation needs the wait for resends"
+)]
+const fn may_undo_others(op: &MetaOp) -> bool {
+    match op {
+        MetaOp::Unlink { .. }
+        | MetaOp::Rename { .. }
+        | MetaOp::SetAttr { .. }
+        | MetaOp::SetXattr { .. }
+        | MetaOp::RemoveXattr { .. }
+        | MetaOp::SetLock { .. } => true,
+        MetaOp::Batch(batch) => batch.follow_up.is_some(),
+        _ => false,
+    }
+}
+
+/// Whether it is a resend that cannot have its first effect: other mounts were admitted before it, or the name that it removes
+/// no longer has the same inode. Apply refuses to change an inode whose views were not recalled, so a name that changes later
+/// leads here again.
+fn is_outdated(cx: &LeaseContext<'_>, operation: &Operation) -> Result<bool, KvError> {
     let (ReplyMode::Resend { victim }, CommandBody::Meta(op)) = (operation.mode, &operation.body)
     else {
         return Ok(false);
     };
     let Header { session, slot, .. } = operation.header;
-    Ok(invalidation::victim(cx.state, op)? != victim
+    let is_late = may_undo_others(op) && !cx.inheritance.awaits(session);
+    Ok((is_late || invalidation::victim(cx.state, op)? != victim)
         && slot::recorded(cx.state, session, slot)?.is_none()
         && !planted!("early_resend_unchecked"))
 }
@@ -196,7 +216,7 @@ pub(super) fn propose(
     operation: Operation,
     mut inos: Vec<Ino>,
 ) -> Result<(), KvError> {
-    if misses_victim(cx, &operation)? {
+    if is_outdated(cx, &operation)? {
         cx.env.refuse(operation.asker(), Refusal::Changed);
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 use futures::future::join3;
 use polyfs_model::calls::{self, File};
-use polyfs_schema::attr::FileKind;
+use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags, Reply};
 
@@ -129,5 +129,34 @@ fn a_mount_that_returns_too_late_reports_the_loss_and_harms_nothing() {
         // A sync that ran during the loss has not consumed its report.
         let _ = ours.call(sync).await;
         ours.write(dir, "later", b"it works").await;
+    });
+}
+
+#[test]
+fn a_late_resend_does_not_undo_another_mounts_change() {
+    each(seeds(0..2), async |seed| {
+        let mut scene = Scene::new(seed, "abc").await;
+        let (dir, nodes) = (scene.dirs[0], scene.nodes());
+        let chmod = |mode| {
+            let mode = Some(mode);
+            calls::set_attr(
+                dir,
+                SetAttr {
+                    mode,
+                    ..SetAttr::default()
+                },
+            )
+        };
+        stall_logs(&scene.cluster, &nodes);
+        for mode in [0o775, 0o777] {
+            calls::attr(scene.ours.call(chmod(mode)).await);
+        }
+        scene.cluster.fabric.freeze("a");
+        cut_power(&mut scene.cluster, &nodes).await;
+        calls::attr(scene.theirs.call(chmod(0o700)).await);
+        scene.cluster.fabric.thaw("a");
+        let synced = scene.ours.call(calls::fsync(dir, None)).await;
+        let seen = calls::attr(scene.theirs.call(Call::GetAttr { ino: dir }).await);
+        assert_eq!((synced, seen.mode), (Err(FsError::Io), 0o700));
     });
 }

@@ -127,6 +127,7 @@ impl LeaseContext<'_> {
 
     /// As [`Self::propose_change`], without waiting for the views of earlier leaders.
     pub(crate) fn propose_resend(&mut self, change: Change<'_>) {
+        self.inheritance.note_resend(self.env.now.mono);
         self.changes.hold(self.env, self.views, false, change);
         let inherited = self.inheritance.has_views();
         self.changes.propose_ready(self.env, inherited);

@@ -26,6 +26,9 @@ use crate::leader::pending::Query;
 use crate::{fences, inode};
 use polyfs_leases::LeaseTable;
 
+/// Resends prolong the grace period up to this length.
+const RESENDS_MAX: Duration = Duration::from_secs(6);
+
 /// How long a leader waits for sessions that send nothing. Their terms kept running while the region had no leader. After
 /// more than two elections, live clients may have lost contact, so they get a whole term to write back their data.
 fn wait_after(vacancy: Duration) -> Duration {
@@ -43,6 +46,8 @@ struct GracePeriod {
     /// Sessions that have sent anything. They are alive and may have dirty data, so they get a whole term to reassert,
     /// however slow their connection is.
     active: SortedSet<SessionId>,
+    /// When a session last resent a lost change. Each takes a commit, and its leases follow them (P24).
+    resent: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -76,6 +81,7 @@ impl Inheritance {
             began: env.now.mono,
             vacancy: env.config.vacancy,
             active: SortedSet::new(),
+            resent: None,
         });
         Ok(Self {
             grace,
@@ -102,7 +108,15 @@ impl Inheritance {
         } else {
             LEASE_TERM
         };
-        Some(grace.began + length)
+        let resends = grace.resent.map(|at| at + ASSERTION_GRACE);
+        Some(grace.began + length).max(resends.min(Some(grace.began + RESENDS_MAX)))
+    }
+
+    /// A session's resend is being proposed.
+    pub(super) fn note_resend(&mut self, now: Instant) {
+        if let Some(grace) = &mut self.grace {
+            grace.resent = Some(now);
+        }
     }
 
     /// Ends the grace period if it is due. Returns whether it ended just now.
