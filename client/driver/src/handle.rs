@@ -422,6 +422,12 @@ impl ClientHandle {
         });
     }
 
+    /// See [`Client::inherit_unconfirmed`](polyfs_client::Client::inherit_unconfirmed).
+    pub fn inherit_unconfirmed(&self, all: &[polyfs_client::Unconfirmed]) {
+        self.0
+            .update(&mut |inner, _| inner.client.inherit_unconfirmed(all));
+    }
+
     /// As [`Self::mark_lost`], for one file and another cause.
     pub fn mark_lost_to(&self, ino: Ino, cause: IoCause) {
         self.0

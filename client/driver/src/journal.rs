@@ -1,7 +1,7 @@
-//! Passes on what must outlive a crash of this process: the deferred queue, and which files have unsaved writes.
+//! Passes on what must outlive a crash of this process: the deferred queue, early replies, and which files have unsaved writes.
 
 use polyfs_access::Access;
-use polyfs_client::{Client, ClientConfig, ImportError, QueueUpdate};
+use polyfs_client::{Client, ClientConfig, ImportError, QueueUpdate, Unconfirmed};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::place::Ino;
 
@@ -15,6 +15,9 @@ pub trait CrashJournal: Send + Sync {
 
     /// See [`Client::poll_queue_update`].
     fn update_queue(&self, update: QueueUpdate);
+
+    /// See [`Client::poll_unconfirmed`].
+    fn set_unconfirmed(&self, all: &[Unconfirmed]);
 }
 
 /// A crash between the steps must not hide a loss: writes may move from a file's buffer into the queue, and the changes of
@@ -29,6 +32,9 @@ pub(crate) fn record(client: &mut Client, journal: &dyn CrashJournal) {
     }
     if let Some(update) = client.poll_queue_update() {
         journal.update_queue(update);
+    }
+    if let Some(all) = client.poll_unconfirmed() {
+        journal.set_unconfirmed(all);
     }
     for ino in saved {
         journal.set_unsaved(ino, false);

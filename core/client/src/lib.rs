@@ -94,6 +94,7 @@ pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
 use self::programs::{Fact, FenceCause, Host, Program, ProgramId};
+pub use self::requests::uncommitted::Unconfirmed;
 pub use self::takeover::tracking::needs_program;
 use crate::disk_cache::{CacheRequest, LookupId};
 pub use polyfs_schema::disk_cache;
@@ -492,10 +493,11 @@ impl Client {
         self.parts.deferral.stats()
     }
 
-    /// The paths of files with buffered writes, relative to the mount point.
+    /// The paths of files with buffered writes or uncommitted changes, relative to the mount point.
     #[must_use]
     pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
-        self.parts.files.unsaved_paths(&self.parts.metadata)
+        let changed = self.parts.requests.uncommitted.changed();
+        (self.parts.files).unsaved_paths(&self.parts.metadata, changed)
     }
 
     /// Whether any write or change has yet to be committed.
@@ -668,6 +670,18 @@ impl Client {
         self.parts.env.has_keeper = true;
         self.parts.deferral.start_log();
         self.track_unsaved();
+    }
+
+    /// All early replies that a successor would have to confirm, if they have changed. The driver must store them before it
+    /// passes on any reply.
+    pub fn poll_unconfirmed(&mut self) -> Option<&[Unconfirmed]> {
+        self.parts.requests.uncommitted.poll_unconfirmed()
+    }
+
+    /// Takes over the last [`Self::poll_unconfirmed`] of a crashed predecessor. Syncs wait for their commit, or report their loss.
+    pub fn inherit_unconfirmed(&mut self, all: &[Unconfirmed]) {
+        let now = self.parts.env.now.mono;
+        self.parts.requests.uncommitted.inherit(now, all);
     }
 
     /// The next record of the deferred queue. The driver must store it before it executes any output.

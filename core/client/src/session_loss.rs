@@ -2,10 +2,9 @@
 //!
 //! The mount then reclaims its locks under its next session, and loses those that another mount has taken (P21).
 
-use polyfs_collections::SortedSet;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{Answer, MetaOp, Refusal};
+use polyfs_schema::request::{Answer, Refusal};
 
 use super::calls::{completion, locking, runner};
 use super::content::leases::outage;
@@ -68,7 +67,7 @@ pub(super) fn report_lost_changes(parts: &mut Parts) {
         lose_locks(parts, &|_| true, false).verify_later(parts);
     }
     let (cause, used) = (LossCause::NotCommitted, parts.files.used_files());
-    for ino in changed_by(lost.iter()) {
+    for ino in lost {
         if used.contains(&ino) {
             revoke(parts, ino, cause);
         }
@@ -77,15 +76,6 @@ pub(super) fn report_lost_changes(parts: &mut Parts) {
     deferred_files::set_queue_error(&mut parts.files, FsError::Io);
     (parts.env.causes).set_for_file(DEFERRED_QUEUE, IoCause::WritesLost(cause));
     parts.requests.unpark();
-}
-
-/// The files and directories that operations change or create.
-pub(super) fn changed_by<'a>(ops: impl Iterator<Item = &'a MetaOp>) -> SortedSet<Ino> {
-    let mut inos = SortedSet::new();
-    for footprint in ops.map(MetaOp::footprint) {
-        inos.extend(footprint.recalls().chain(footprint.home));
-    }
-    inos
 }
 
 /// How the mount can regain the locks of its session, which has ended.

@@ -16,7 +16,6 @@ use super::deferred::driver;
 use super::diagnosis::IoCause;
 use super::notices::LossCause;
 use super::parts::{Parts, Unmount};
-use super::session_loss;
 use super::timers::Wake;
 
 /// How often a draining unmount checks for a timeout.
@@ -80,7 +79,7 @@ pub(super) fn drive(parts: &mut Parts) {
             return parts.session.leave_to_expire(&mut parts.env);
         }
         outage::report_unsaved(&mut parts.content_context());
-        for ino in session_loss::changed_by(parts.requests.uncommitted.operations()) {
+        for ino in parts.requests.uncommitted.changed() {
             let cx = &mut parts.content_context();
             deferred_files::report_loss(cx, ino, FsError::Io, LossCause::Unmounted);
         }

@@ -7,11 +7,12 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use polyfs_client::QueueUpdate;
 use polyfs_client::programs::Fact;
+use polyfs_client::{QueueUpdate, Unconfirmed};
 use polyfs_collections::SortedMap;
-use polyfs_schema::ids::SessionId;
+use polyfs_schema::ids::{Epoch, GroupId, SessionId};
 use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::request::LogPosition;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::Handle;
@@ -45,6 +46,8 @@ const POSITION: u64 = 1 << 10;
 /// The slot has the two arguments and the value of a [`Fact`]. Its kind is in the flags, from bit [`FACT_KIND_SHIFT`].
 const FACT: u64 = 1 << 15;
 const FACT_KIND_SHIFT: u32 = 56;
+/// The slot has the group, term and index of an entry that has had an early reply. Its place is the high half of the flags.
+const UNCONFIRMED: u64 = 1 << 16;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +77,7 @@ pub(crate) struct Journal {
     positions: SortedMap<Place, (usize, Timestamp)>,
     queue: QueueLog,
     facts: SortedMap<Fact, (usize, u64)>,
+    unconfirmed: Vec<(usize, Unconfirmed)>,
 }
 
 #[derive(Debug)]
@@ -122,7 +126,7 @@ impl Journal {
         let (mut listings, mut session) = (SortedMap::new(), None);
         let (mut lookups, mut unreported_loss) = (SortedMap::new(), None);
         let (mut replayers, mut positions) = (Vec::new(), SortedMap::new());
-        let mut facts = SortedMap::new();
+        let (mut facts, mut unconfirmed) = (SortedMap::new(), Vec::new());
         let low = |word: u64| u32::try_from(word & 0xffff_ffff).expect("it is masked");
         let (mut queue, mut len) = (QueueLog::default(), slots.len());
         let pages = bytes.chunks(PAGE_BYTES).enumerate();
@@ -159,6 +163,15 @@ impl Journal {
             } else if flags & POSITION != 0 {
                 let (seconds, nanos) = (handle.cast_signed(), low(reopened));
                 positions.insert(Place(low(ino)), (index, Timestamp { seconds, nanos }));
+            } else if flags & UNCONFIRMED != 0 {
+                let entry = LogPosition {
+                    group: GroupId(ino),
+                    epoch: Epoch::default(),
+                    term: handle,
+                    index: reopened,
+                };
+                let place = Place(low(flags >> 32));
+                unconfirmed.push((index, Unconfirmed { place, entry }));
             } else if flags & FACT != 0
                 && let Ok(kind) = u8::try_from(flags >> FACT_KIND_SHIFT)
                 && let Some(fact) = Fact::decode(kind, [ino, handle])
@@ -185,6 +198,7 @@ impl Journal {
             positions,
             queue,
             facts,
+            unconfirmed,
         })
     }
 
@@ -277,6 +291,30 @@ impl Journal {
                 [POSITION, place.0.into(), seconds, time.nanos.into()],
             );
             self.positions.insert(*place, (index, *time));
+        }
+    }
+
+    /// The entries lack their epochs.
+    pub(crate) fn unconfirmed(&self) -> Vec<Unconfirmed> {
+        self.unconfirmed.iter().map(|(_, it)| *it).collect()
+    }
+
+    /// A crash halfway leaves no entry out: each replaces only an earlier one of its leader, and removals come last.
+    pub(crate) fn set_unconfirmed(&mut self, all: &[Unconfirmed]) {
+        let mut before = std::mem::take(&mut self.unconfirmed);
+        for new in all {
+            let LogPosition { group, term, .. } = new.entry;
+            let is_same = |it: &Unconfirmed| (it.entry.group, it.entry.term) == (group, term);
+            let old = before.extract_if(.., |(_, it)| is_same(it)).next();
+            let index = old.map_or_else(|| self.slots.allocate(), |(index, _)| index);
+            if old != Some((index, *new)) {
+                let flags = UNCONFIRMED | u64::from(new.place.0) << 32;
+                (self.slots).write(index, [flags, group.0, term, new.entry.index]);
+            }
+            self.unconfirmed.push((index, *new));
+        }
+        for (index, _) in before {
+            self.slots.release(index);
         }
     }
 
@@ -410,6 +448,26 @@ mod tests {
         while let Some((last, _)) = facts.pop() {
             journal.set_fact(last, None);
             assert_eq!(Journal::load(&memory).unwrap().facts(), facts);
+        }
+    }
+
+    #[test]
+    fn the_last_unconfirmed_entries_survive() {
+        let memory = create().unwrap();
+        let mut journal = Journal::load(&memory).unwrap();
+        let entry = |(group, term, index)| Unconfirmed {
+            place: Place(u32::MAX),
+            entry: LogPosition {
+                group: GroupId(group),
+                epoch: Epoch::default(),
+                term,
+                index,
+            },
+        };
+        for all in [&[(1, 2, 3)][..], &[(1, 2, 4), (5, 2, 4)], &[(5, 3, 6)], &[]] {
+            let all = Vec::from_iter(all.iter().copied().map(entry));
+            journal.set_unconfirmed(&all);
+            assert_eq!(Journal::load(&memory).unwrap().unconfirmed(), all);
         }
     }
 

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io;
 
 use parking_lot::Mutex;
-use polyfs_client::QueueUpdate;
+use polyfs_client::{QueueUpdate, Unconfirmed};
 use polyfs_driver::CrashJournal;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
@@ -66,6 +66,10 @@ impl CrashJournal for OpenFiles {
 
     fn update_queue(&self, update: QueueUpdate) {
         self.journal.lock().update_queue(&update);
+    }
+
+    fn set_unconfirmed(&self, all: &[Unconfirmed]) {
+        self.journal.lock().set_unconfirmed(all);
     }
 }
 

@@ -188,6 +188,7 @@ impl Worker {
         let (client, damage) = (self.mounted.client(), files.recover());
         client.start_handles_at(files.first_handle.0);
         client.mark_lost(&damage.lost);
+        client.inherit_unconfirmed(&files.with_journal(|it| it.unconfirmed()));
         self.handover.inherit_listings(&damage.listings);
         let mount = self.mounted.path().display();
         for ino in damage.lost.into_iter().filter(|ino| *ino != DEFERRED_QUEUE) {

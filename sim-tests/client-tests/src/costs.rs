@@ -279,14 +279,14 @@ const REPLICATED: [(&str, [u128; 2]); ROWS.len()] = [
     ("rewrite 100 bytes with O_TRUNC", [0, 1]),
     ("rewrite 16 KiB with O_TRUNC", [0, 1]),
     ("rewrite 64 KiB with O_TRUNC", [2, 4]),
-    ("create, write 16 KiB, fsync", [2, 2]),
+    ("create, write 16 KiB, fsync", [1, 2]),
     ("growth past 4 KiB, fsync", [1, 1]),
     ("append to 8 KiB, fsync", [1, 1]),
     ("growth past 32 KiB, fsync", [5, 5]),
     ("append to an inline file, fsync", [1, 1]),
     ("append to a chunk, fsync", [2, 2]),
     ("a further append, fsync", [1, 1]),
-    ("SQLite with a rollback journal", [5, 6]),
+    ("SQLite with a rollback journal", [3, 5]),
 ];
 
 #[test]

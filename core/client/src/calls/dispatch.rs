@@ -112,7 +112,8 @@ pub(crate) fn start(parts: &mut Parts, id: CallId, call: Call) {
     if gate::is_sync(&cx, &call)
         || matches!(call, Call::Flush { ino, handle, .. } if deferred_files::syncs_on_close(&cx, ino, handle))
     {
-        cx.requests.uncommitted.begin_sync(id);
+        let shared = handles::shared_with_sync(&cx, &call);
+        cx.requests.uncommitted.begin_sync(id, shared);
     }
     if let Some(call) = gate::admit(layer, &mut cx, id, call) {
         start_ordinary(parts, id, call);

@@ -29,8 +29,7 @@ pub(crate) fn drive(cx: &mut RequestContext<'_>) {
             let body = RequestBody::MetaQuery(change.confirmation(last));
             all.asking.insert(first.group);
             send::submit(cx, Owner::Uncommitted(last), body, Bytes::new());
-        } else if let Some(slot) = change.slot.take() {
-            let op = change.op.clone();
+        } else if let (Some(slot), Some(op)) = (change.slot.take(), change.op.clone()) {
             all.asking.insert(first.group);
             send::submit_again(cx, Owner::Uncommitted(first), op, slot);
         } else {

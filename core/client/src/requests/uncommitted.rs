@@ -17,12 +17,13 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::volume::Setting;
 
 use super::pending::{Owner, PendingRequest};
+use crate::content::state::cache::DEFERRED_QUEUE;
 use crate::env::Env;
 use crate::port::CallId;
 use crate::routing::Route;
 
 /// Whether the mount asks for early replies.
-fn is_configured(env: &Env) -> bool {
+pub(crate) fn is_configured(env: &Env) -> bool {
     let settings = env.volume_settings;
     settings.has(Setting::ReplicatedMetadata)
         && !(settings.has(Setting::DeferredMetadata) || env.forces_deferral)
@@ -36,8 +37,8 @@ pub(super) struct Change {
     number: u64,
     /// The range of its region.
     pub(super) places: Places,
-    /// The operation as it is resent.
-    pub(super) op: MetaOp,
+    /// The operation as it is resent. `None` for the changes of a crashed predecessor.
+    pub(super) op: Option<MetaOp>,
     victim: Option<Ino>,
     /// `None` once its session has ended, or its resend has the slot.
     pub(super) slot: Option<SlotUse>,
@@ -46,12 +47,23 @@ pub(super) struct Change {
     since: Instant,
 }
 
+/// The last entry of one leader that has had an early reply and may be uncommitted, and a place in its region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unconfirmed {
+    /// Where to ask about it.
+    pub place: Place,
+    /// The entry.
+    pub entry: LogPosition,
+}
+
 /// A running call that promises that all earlier changes are durable.
 #[derive(Debug, PartialEq, Eq)]
 enum SyncState {
     Started,
     /// Only the commits are left to wait for.
     Waiting,
+    /// It reads its inode's attributes, which waits for the commit of other mounts' changes.
+    Reading,
     /// A change was lost since it started.
     Failed,
 }
@@ -62,6 +74,10 @@ pub(crate) enum Ending {
     Reply,
     /// It waits for a request with this query, which is never sent.
     Await(MetaQuery),
+    /// It gets this inode's attributes first.
+    Read(Ino),
+    /// That has ended, and its result is not the call's.
+    WasRead,
     Fail,
 }
 
@@ -72,9 +88,12 @@ pub(crate) struct Uncommitted {
     last_number: u64,
     /// The regions for which a confirmation or a resend is open.
     pub(super) asking: SortedSet<GroupId>,
-    /// The operations that could not be resent. No request is sent until they are reported.
-    pub(super) lost: Vec<MetaOp>,
-    syncs: SortedMap<CallId, SyncState>,
+    /// What the operations that could not be resent had changed. No request is sent until it is reported.
+    lost: SortedSet<Ino>,
+    /// Each with the inode that other mounts' uncommitted changes may concern.
+    syncs: SortedMap<CallId, (SyncState, Option<Ino>)>,
+    /// The last result of [`Self::poll_unconfirmed`].
+    journaled: Vec<Unconfirmed>,
 }
 
 /// The operation that has the same result as `op` had, or fails.
@@ -121,7 +140,7 @@ impl Uncommitted {
         let change = Change {
             number: self.last_number,
             places: route.places,
-            op: for_resend(op.clone(), reply),
+            op: Some(for_resend(op.clone(), reply)),
             victim: early.victim,
             slot: pending.slot,
             is_in_doubt: false,
@@ -152,7 +171,10 @@ impl Uncommitted {
             RequestBody::DataOp(_) => earlier.next().is_some(),
             RequestBody::LeaseDone(LeaseDone::Forgot(..) | LeaseDone::ForgotAll(..)) => false,
             // A query that has waited for this lease reads the applied state.
-            RequestBody::LeaseDone(_) => earlier.any(is_here) && !planted!("early_lease_returned"),
+            RequestBody::LeaseDone(ref done) => {
+                earlier.any(|it| it.may_change_content(done.ino()))
+                    && !planted!("early_lease_returned")
+            }
             RequestBody::MetaQuery(_)
             | RequestBody::DataQuery(_)
             | RequestBody::InEra(..)
@@ -206,47 +228,97 @@ impl Uncommitted {
         let mut slots = Vec::new();
         for (_, change) in self.changes.remove_if(.., |entry, _| entry.group == group) {
             slots.extend(change.slot);
-            self.lost.push(change.op);
+            self.lost.extend(change.inos());
         }
         self.syncs
             .values_mut()
-            .for_each(|it| *it = SyncState::Failed);
+            .for_each(|(state, _)| *state = SyncState::Failed);
         slots
     }
 
-    /// The operations that could not be resent. The caller reports them.
-    pub(crate) fn take_lost(&mut self) -> Vec<MetaOp> {
+    /// What the operations that could not be resent had changed. The caller reports it.
+    pub(crate) fn take_lost(&mut self) -> SortedSet<Ino> {
         core::mem::take(&mut self.lost)
     }
 
-    /// The operations that are not known to be committed.
-    pub(crate) fn operations(&self) -> impl Iterator<Item = &MetaOp> {
-        self.changes.values().map(|change| &change.op)
+    /// What the operations that are not known to be committed have changed.
+    pub(crate) fn changed(&self) -> SortedSet<Ino> {
+        self.changes.values().flat_map(Change::inos).collect()
     }
 
-    /// A call has started that promises that all earlier changes are durable.
-    pub(crate) fn begin_sync(&mut self, call: CallId) {
-        self.syncs.insert(call, SyncState::Started);
+    /// All that a successor would have to confirm, if that has changed since the last call.
+    pub(crate) fn poll_unconfirmed(&mut self) -> Option<&[Unconfirmed]> {
+        let mut all = Vec::<Unconfirmed>::new();
+        for (&entry, change) in &self.changes {
+            all.pop_if(|it| (it.entry.group, it.entry.term) == (entry.group, entry.term));
+            let place = Place(change.places.start);
+            all.push(Unconfirmed { place, entry });
+        }
+        (all != self.journaled).then(|| {
+            self.journaled = all;
+            &*self.journaled
+        })
+    }
+
+    /// Takes over a crashed predecessor's early replies. They can be confirmed, but not resent.
+    pub(crate) fn inherit(&mut self, now: Instant, all: &[Unconfirmed]) {
+        for &Unconfirmed { place, entry } in all {
+            let (start, end) = (place.0, place.0.saturating_add(1));
+            let change = Change {
+                number: 0,
+                places: Places { start, end },
+                op: None,
+                victim: None,
+                slot: None,
+                is_in_doubt: false,
+                since: now,
+            };
+            self.changes.insert(entry, change);
+        }
+    }
+
+    /// A call has started that promises that all earlier changes are durable, and those of other mounts to `shared`.
+    pub(crate) fn begin_sync(&mut self, call: CallId, shared: Option<Ino>) {
+        self.syncs.insert(call, (SyncState::Started, shared));
     }
 
     /// A call has its result.
     pub(crate) fn end_call(&mut self, call: CallId, has_succeeded: bool) -> Ending {
-        let sync = self.syncs.remove(&call).filter(|_| has_succeeded);
-        match (sync, self.changes.first_key_value()) {
-            (Some(SyncState::Failed), _) => Ending::Fail,
-            (Some(SyncState::Started), Some((entry, change)))
-                if !planted!("early_fsync_returns") =>
-            {
+        let Some((state, shared)) = self.syncs.remove(&call) else {
+            return Ending::Reply;
+        };
+        let (next, ending) = match (state, self.changes.first_key_value(), shared) {
+            (SyncState::Reading, ..) => return Ending::WasRead,
+            _ if !has_succeeded => return Ending::Reply,
+            (SyncState::Failed, ..) => return Ending::Fail,
+            (SyncState::Started, Some((entry, change)), _) if !planted!("early_fsync_returns") => {
                 let query = change.confirmation(*entry);
-                self.syncs.insert(call, SyncState::Waiting);
-                Ending::Await(query)
+                (SyncState::Waiting, Ending::Await(query))
             }
-            (Some(SyncState::Started | SyncState::Waiting) | None, _) => Ending::Reply,
-        }
+            (_, _, Some(ino)) => (SyncState::Reading, Ending::Read(ino)),
+            (_, _, None) => return Ending::Reply,
+        };
+        self.syncs.insert(call, (next, shared));
+        ending
     }
 }
 
 impl Change {
+    /// Whether it creates this file, or needs its exclusive lease.
+    fn may_change_content(&self, ino: Ino) -> bool {
+        let footprint = self.op.as_ref().map(MetaOp::footprint);
+        footprint.is_none_or(|it| [it.needs_lease, it.home].contains(&Some(ino)))
+    }
+
+    /// The files and directories that it changes or creates. The mount as a whole stands for those that are unknown.
+    fn inos(&self) -> Vec<Ino> {
+        let footprint = self.op.as_ref().map(MetaOp::footprint);
+        let known = footprint.map(|it| Vec::from_iter(it.recalls().chain(it.home)));
+        known
+            .filter(|it| !it.is_empty())
+            .unwrap_or_else(|| [DEFERRED_QUEUE].into())
+    }
+
     /// The query whether an entry of its region is committed.
     pub(super) const fn confirmation(&self, entry: LogPosition) -> MetaQuery {
         let place = Place(self.places.start);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use polyfs_client::QueueUpdate;
+use polyfs_client::{QueueUpdate, Unconfirmed};
 use polyfs_driver::CrashJournal;
 use polyfs_schema::place::Ino;
 
@@ -11,12 +11,17 @@ use polyfs_schema::place::Ino;
 pub(super) struct Keeper {
     queue: Mutex<Vec<QueueUpdate>>,
     unsaved: Mutex<BTreeSet<Ino>>,
+    unconfirmed: Mutex<Vec<Unconfirmed>>,
 }
 
 impl Keeper {
     pub(super) fn records(&self) -> Vec<Vec<u8>> {
         let queue = self.queue.lock();
         queue.iter().map(|it| it.record.clone()).collect()
+    }
+
+    pub(super) fn unconfirmed(&self) -> Vec<Unconfirmed> {
+        self.unconfirmed.lock().clone()
     }
 
     pub(super) fn is_unsaved(&self, ino: Ino) -> bool {
@@ -36,5 +41,9 @@ impl CrashJournal for Keeper {
         let (mut queue, committed) = (self.queue.lock(), update.committed);
         queue.push(update);
         queue.retain(|it| it.last > committed);
+    }
+
+    fn set_unconfirmed(&self, all: &[Unconfirmed]) {
+        *self.unconfirmed.lock() = all.to_vec();
     }
 }

@@ -205,6 +205,7 @@ impl Mount {
         let rescue = self.process.clone().run(|access| async move {
             let client =
                 driver::rescue_through(&access, config, &records).expect("the records are intact");
+            client.inherit_unconfirmed(&journal.unconfirmed());
             client.use_journal(journal);
             client.resume();
             client

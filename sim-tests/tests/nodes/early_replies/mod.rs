@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
-use polyfs_access::{Access, volume};
-use polyfs_client::{ClientConfig, QueueUpdate};
+use parking_lot::Mutex;
+use polyfs_client::{ClientConfig, QueueUpdate, Unconfirmed};
 use polyfs_driver::CrashJournal;
 use polyfs_master::entry::Entry;
 use polyfs_memory_disk::Rng;
@@ -19,7 +19,6 @@ use polyfs_net::runtime::Lane;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
-use polyfs_schema::volume::Setting;
 
 use self::program::Program;
 use crate::nodes::support::cluster::{Cluster, name};
@@ -36,11 +35,15 @@ const fn millis(count: u64) -> Duration {
 }
 
 /// With a keeper, as under FUSE, close(2) waits for the file's writes.
-struct Keeper;
+#[derive(Default)]
+struct Keeper(Mutex<Vec<Unconfirmed>>);
 
 impl CrashJournal for Keeper {
     fn set_unsaved(&self, _ino: Ino, _is_unsaved: bool) {}
     fn update_queue(&self, _update: QueueUpdate) {}
+    fn set_unconfirmed(&self, all: &[Unconfirmed]) {
+        *self.0.lock() = all.to_vec();
+    }
 }
 
 /// A cluster, and two mounts on machines of their own.
@@ -63,7 +66,7 @@ async fn mount(cluster: &Cluster, machine: &str) -> Mount {
     };
     let opened = polyfs_driver::open_through(outside(cluster, machine).await, config).await;
     let (client, root) = opened.expect("it mounts");
-    client.use_journal(Arc::new(Keeper));
+    client.use_journal(Arc::new(Keeper::default()));
     Mount { client, root }
 }
 
@@ -103,11 +106,6 @@ impl Scene {
             status.moves.is_empty() && has_all_voters(&cluster)
         };
         cluster.until("all nodes vote", is_at_rest).await;
-        let admin = Access::inside(cluster.nodes[&1].clone());
-        let default = volume::find(&admin, "default").await.expect("it exists");
-        let choice = [(Setting::ReplicatedMetadata, true)];
-        (volume::configure(&admin, &default, &choice).await).expect("it is set");
-        drop(admin);
 
         let (ours, theirs) = (mount(&cluster, "a").await, mount(&cluster, "b").await);
         cluster.fabric.delay_between_machines(ROUND_TRIP / 2);

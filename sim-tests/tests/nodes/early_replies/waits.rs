@@ -1,12 +1,15 @@
 //! Which calls return while no disk completes a write, and which do not.
 
+use std::sync::Arc;
+
 use futures::future::join;
 use polyfs_model::calls;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::vfs::{Call, LockKind, LockOwner, Reply, XattrMode};
 
-use super::{Scene, cut_power, millis, mount, stall_logs};
+use super::{Keeper, Scene, cut_power, millis, mount, stall_logs};
 use crate::nodes::pool_life::unmount;
+use crate::nodes::support::cluster::name;
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::time::{sleep, timeout};
 use crate::nodes::support::{each, seeds};
@@ -126,7 +129,7 @@ fn an_unmount_waits_for_the_commit() {
                 .call(calls::make(dir, "new", FileKind::Fifo))
                 .await,
         );
-        assert!(scene.ours.client.has_unsaved());
+        assert_ne!(scene.ours.client.unsaved_paths().len(), 0);
         let faults = async {
             sleep(millis(50)).await;
             cut_power(&mut scene.cluster, &nodes).await;
@@ -137,5 +140,59 @@ fn an_unmount_waits_for_the_commit() {
             .call(calls::lookup(dir, "new"))
             .await;
         assert_eq!(calls::attr(found).ino, made.ino);
+    });
+}
+
+#[test]
+fn an_fsync_waits_for_another_mounts_change_of_its_inode() {
+    each(seeds(0..1), async |seed| {
+        let scene = Scene::new(seed, "abc").await;
+        let (dir, theirs) = (scene.dirs[0], &scene.theirs);
+        stall_logs(&scene.cluster, &scene.nodes());
+        let make = calls::make(dir, "new", FileKind::Fifo);
+        calls::attr(scene.ours.call(make).await);
+        let sync = |dir| timeout(millis(50), theirs.call(calls::fsync(dir, None)));
+        assert_eq!(sync(scene.dirs[1]).await.ok(), Some(Ok(Reply::Done)));
+        assert_eq!(
+            sync(dir).await.ok(),
+            None,
+            "another mount's fsync goes ahead"
+        );
+    });
+}
+
+#[test]
+fn after_a_crash_of_the_worker_an_fsync_awaits_its_changes_or_reports_their_loss() {
+    each(seeds(0..2), async |seed| {
+        let mut scene = Scene::new(seed, "abc").await;
+        let ([dir, other], nodes, is_lost) = (scene.dirs, scene.nodes(), seed % 2 == 1);
+        let (keeper, successor) = (
+            Arc::new(Keeper::default()),
+            mount(&scene.cluster, "c").await,
+        );
+        scene.ours.client.use_journal(Arc::clone(&keeper) as _);
+        stall_logs(&scene.cluster, &nodes);
+        // The first entry may be on its way to the disks.
+        for name in ["first", "last"] {
+            calls::attr(
+                scene
+                    .ours
+                    .call(calls::make(dir, name, FileKind::Fifo))
+                    .await,
+            );
+        }
+        scene.cluster.fabric.freeze("a");
+        let unconfirmed = keeper.0.lock().clone();
+        successor.client.inherit_unconfirmed(&unconfirmed);
+        let faults = async {
+            sleep(millis(50)).await;
+            if is_lost {
+                return cut_power(&mut scene.cluster, &nodes).await;
+            }
+            (nodes.iter()).for_each(|it| scene.cluster.fabric.resume_disk(&name(*it)));
+        };
+        let (synced, ()) = join(successor.call(calls::fsync(other, None)), faults).await;
+        let found = successor.call(calls::lookup(dir, "last")).await;
+        assert_eq!((synced.is_ok(), found.is_ok()), (!is_lost, !is_lost));
     });
 }

@@ -5,7 +5,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Grant, LeaseKind};
-use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome, Reply};
+use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, Outcome, Reply};
 use polyfs_schema::volume::Setting;
 
 use super::queued::ContentCall;
@@ -17,7 +17,8 @@ use crate::content::state::context::ContentContext;
 use crate::content::state::file::SyncWaiter;
 use crate::content::write_back::follow_up;
 use crate::ops::single::Single;
-use crate::port::CallId;
+use crate::port::{CallId, syncs_mount};
+use crate::requests::uncommitted;
 use crate::routing::Route;
 use crate::tasks::{Continuation, Opening};
 
@@ -195,6 +196,19 @@ pub(crate) fn resume_opens(cx: &mut ContentContext<'_>, inos: &[Ino], is_reporte
             replies::send(cx, call, Err(FsError::Stale));
         }
     }
+}
+
+/// The inode of an fsync, if another mount's change of it may have had an early reply and be uncommitted (P24). A view rules
+/// that out, and so does a lease for the content.
+pub(crate) fn shared_with_sync(cx: &ContentContext<'_>, call: &Call) -> Option<Ino> {
+    let &Call::Sync { ino, data_only, .. } = call else {
+        return None;
+    };
+    let (now, file) = (cx.env.now.mono, cx.files.by_ino.get(&ino));
+    let is_known = data_only && file.is_some_and(|it| it.allows(LeaseKind::Shared, now))
+        || cx.metadata.views.attr(ino, now).is_some();
+    let is_due = uncommitted::is_configured(cx.env) && !syncs_mount(call) && !is_known;
+    (is_due && !planted!("early_fsync_of_others_returns")).then_some(ino)
 }
 
 /// fsync(2): waits for earlier writes, and reports a write-back error once per handle.

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
+use polyfs_schema::request::MetaQuery;
 use polyfs_schema::vfs::{Outcome, Reply};
 
 use super::queued::ContentCall;
@@ -16,6 +17,7 @@ use crate::env::Env;
 use crate::metadata::cache::MetadataCache;
 use crate::notices::{LossCause, Notice};
 use crate::ops::await_commits::AwaitCommits;
+use crate::ops::single::Single;
 use crate::port::{CallId, Output};
 use crate::requests::uncommitted::Ending;
 use crate::tasks::Continuation;
@@ -149,6 +151,16 @@ pub(crate) fn send(cx: &mut ContentContext<'_>, id: CallId, mut outcome: Outcome
             cx.env.deadlines.extend(cx.env.now.mono, id);
             let wait = AwaitCommits { query, outcome };
             return cx.tasks.spawn(Continuation::Reply(id), wait);
+        }
+        Ending::Read(ino) => {
+            cx.env.deadlines.extend(cx.env.now.mono, id);
+            let read = Single::query(MetaQuery::GetAttr { ino });
+            return cx.tasks.spawn(Continuation::Reply(id), read);
+        }
+        Ending::WasRead => {
+            if matches!(outcome, Ok(_) | Err(FsError::NotFound | FsError::Stale)) {
+                outcome = Ok(Reply::Done);
+            }
         }
         Ending::Fail => {
             let cause = IoCause::WritesLost(LossCause::NotCommitted);

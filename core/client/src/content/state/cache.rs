@@ -499,11 +499,15 @@ impl ContentCache {
     }
 
     /// The paths of files with buffered writes, relative to the mount point.
-    pub(crate) fn unsaved_paths(&self, metadata: &MetadataCache) -> Vec<Vec<u8>> {
+    pub(crate) fn unsaved_paths(
+        &self,
+        metadata: &MetadataCache,
+        mut inos: SortedSet<Ino>,
+    ) -> Vec<Vec<u8>> {
         let unsaved = self.by_ino.iter().filter(|(_, file)| file.has_bytes());
-        let inos: SortedSet<_> = unsaved.map(|(ino, _)| ino).chain(&self.deferred).collect();
+        inos.extend(unsaved.map(|(ino, _)| ino).chain(&self.deferred).copied());
         inos.into_iter()
-            .map(|ino| metadata.hints.paths.of(*ino))
+            .map(|ino| metadata.hints.paths.of(ino))
             .collect()
     }
 
