@@ -12,7 +12,7 @@ const LOG: &str = "log";
 const HEAD_PREFIX: &str = "head-";
 const RECORD_BYTES: usize = 1024;
 /// Too large to be stored with the inode.
-const HEAD_BYTES: usize = 8 * RECORD_BYTES;
+const HEAD_BYTES: usize = 40 * RECORD_BYTES;
 
 /// One write. Its bytes repeat these two numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -19,7 +19,7 @@ pub(crate) const MIX: Workload = Workload {
     finish: read_back,
 };
 
-const SIZE_MAX: u64 = 12_000;
+const SIZE_MAX: u64 = 48_000;
 const PAGE: u64 = 4096;
 
 /// What a client knows.

@@ -10,6 +10,8 @@ use crate::wire::{Call, Message};
 
 /// Shorter than the writes of cp(1), so that the pieces of a copy rarely count.
 const COMMIT_BYTES: std::ops::Range<usize> = 1..128 << 10;
+/// A command of this length carries inline content. Those that allocate and commit a copy's chunks are shorter.
+const INLINE_COMMAND_BYTES: std::ops::Range<usize> = 512..33 << 10;
 
 /// Whether the message requests or replicates a small write.
 pub(crate) fn carries_commit(message: &Message, payload_bytes: usize) -> bool {
@@ -17,14 +19,17 @@ pub(crate) fn carries_commit(message: &Message, payload_bytes: usize) -> bool {
         Message::Call {
             body: Call::Request(request),
             ..
-        } => {
-            COMMIT_BYTES.contains(&payload_bytes)
-                && matches!(request.body.plain(), RequestBody::DataOp(_))
+        } => match request.body.plain() {
+            RequestBody::DataOp(_) => COMMIT_BYTES.contains(&payload_bytes),
+            RequestBody::MetaOp(op) => op.content_change().is_some_and(|it| it.inline_bytes() > 0),
+            _ => false,
+        },
+        Message::Append { head, .. } | Message::ForwardedAppend { head, .. } => {
+            head.entries.iter().any(|entry| match entry.payload_bytes {
+                0 => INLINE_COMMAND_BYTES.contains(&entry.head.len()),
+                bytes => COMMIT_BYTES.contains(&(bytes as usize)),
+            })
         }
-        Message::Append { head, .. } | Message::ForwardedAppend { head, .. } => head
-            .entries
-            .iter()
-            .any(|entry| COMMIT_BYTES.contains(&(entry.payload_bytes as usize))),
         _ => false,
     }
 }

@@ -52,6 +52,8 @@ pub struct Scenario {
     pub mib: usize,
     /// The size of each commit.
     pub commit_bytes: usize,
+    /// The size of the files that get the commits. It decides whether they are inline.
+    pub file_bytes: usize,
 }
 
 /// The measurements of a run, in simulated time.
@@ -95,17 +97,21 @@ impl Board {
 }
 
 /// Commits until one has outlasted the load.
-async fn commit(client: &ClientHandle, root: Ino, board: &Mutex<Board>, bytes: usize) {
+async fn commit(client: &ClientHandle, root: Ino, board: &Mutex<Board>, scenario: Scenario) {
     let mut logs = Vec::new();
     for number in 0..LOGS {
         let name = format!("log{number}");
         let log = File::open(client, root, &name).await.expect("create");
-        log.save(0, vec![0; 2 * bytes]).await.expect("fsync");
+        log.save(0, vec![0; scenario.file_bytes])
+            .await
+            .expect("fsync");
         logs.push(log);
     }
     for log in logs.iter().cycle() {
         let began = true_time();
-        log.save(0, vec![1; bytes]).await.expect("fsync");
+        log.save(0, vec![1; scenario.commit_bytes])
+            .await
+            .expect("fsync");
         let mut board = board.lock();
         board.commits.push((began, true_time()));
         if board.load.is_some() {
@@ -131,7 +137,7 @@ fn start_node(cluster: &Cluster, number: usize, board: Arc<Mutex<Board>>, scenar
                 let took = write_file(&client, root, BULK_FILE, scenario.mib).await;
                 board.lock().end_load(took);
             };
-            join(commit(&client, root, &board, scenario.commit_bytes), copy).await;
+            join(commit(&client, root, &board, scenario), copy).await;
         })
     });
 }

@@ -11,6 +11,7 @@ const fn beside(load: Load, mib: usize) -> Scenario {
         load,
         mib,
         commit_bytes: 4096,
+        file_bytes: 40 << 10,
     }
 }
 
@@ -40,6 +41,7 @@ fn large_commits_pass_a_copy_on_a_gigabit_link() {
     let scenario = Scenario {
         mbit: 1000,
         commit_bytes: 64 << 10,
+        file_bytes: 128 << 10,
         ..beside(Load::OwnCopy, 48)
     };
     check(scenario, (30, 80), 50.0);
@@ -63,4 +65,15 @@ fn commits_pass_a_repair() {
 #[test]
 fn commits_pass_a_scrub() {
     check(beside(Load::Scrub, 16), (5, 20), 50.0);
+}
+
+#[test]
+fn commits_of_inline_files_pass_a_backup_and_a_copy() {
+    for (load, mib) in [(Load::Backup, 32), (Load::TenantCopy, 96)] {
+        let scenario = Scenario {
+            file_bytes: 8 << 10,
+            ..beside(load, mib)
+        };
+        check(scenario, (20, 160), 60.0);
+    }
 }

@@ -235,7 +235,7 @@ fn service_resumes_and_replicas_are_replaced_after_any_number_of_failed_syncs() 
         let dir = mount.make_dir("dir").await;
         for number in 0..12 {
             mount
-                .write(dir, &format!("file {number}"), &[7; 5000])
+                .write(dir, &format!("file {number}"), &vec![7; 40_000])
                 .await;
         }
         drop(mount);
@@ -263,7 +263,10 @@ fn service_resumes_and_replicas_are_replaced_after_any_number_of_failed_syncs() 
         let mount = cluster.mount(2).await;
         for number in 0..12 {
             let name = format!("file {number}");
-            assert!(mount.read(dir, &name).await[..] == [7; 5000], "{name}");
+            assert!(
+                mount.read(dir, &name).await[..] == vec![7; 40_000],
+                "{name}"
+            );
             mount.write(dir, &format!("more {number}"), b"x").await;
         }
         let suspects = |node: u64, held: &[(GroupId, ReplicaId)]| {

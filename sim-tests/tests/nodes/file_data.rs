@@ -208,11 +208,11 @@ fn a_copy_on_a_full_disk_fails_without_growing_the_file() {
         let mount = cluster.mount(1).await;
         let (source, target) = (
             create(&mount, "a", &noise(MIB)).await,
-            create(&mount, "b", &[7; 5000]).await,
+            create(&mount, "b", &vec![7; 40_000]).await,
         );
         cluster.nodes[&1].offer_at_most(0);
         sleep(Duration::from_secs(3)).await;
         assert_eq!(copy(&mount, source, target).await, Err(FsError::NoSpace));
-        assert!(mount.read(mount.root, "b").await == vec![7; 5000]);
+        assert!(mount.read(mount.root, "b").await == vec![7; 40_000]);
     });
 }

@@ -43,11 +43,16 @@ pub(crate) fn snapshot(dir: &MemoryDir) -> MemoryDir {
     copy
 }
 
+/// Too large to be stored with the inode.
+fn content(name: &str) -> String {
+    name.repeat(40_000 / name.len())
+}
+
 pub(crate) async fn write(cluster: &Cluster, node: u64, stem: &str, count: usize) {
     let mount = cluster.mount(node).await;
     for name in (0..count).map(|number| format!("{stem}{number}")) {
         mount
-            .write(mount.root, &name, name.repeat(5000).as_bytes())
+            .write(mount.root, &name, content(&name).as_bytes())
             .await;
     }
 }
@@ -56,7 +61,7 @@ pub(crate) async fn check(cluster: &Cluster, node: u64, stem: &str, count: usize
     let mount = cluster.mount(node).await;
     for name in (0..count).map(|number| format!("{stem}{number}")) {
         assert!(
-            mount.read(mount.root, &name).await == name.repeat(5000),
+            mount.read(mount.root, &name).await == content(&name),
             "{name}"
         );
     }

@@ -25,7 +25,7 @@ use crate::nodes::support::{each, once, seeds, time};
 const VOLUMES: [&str; 3] = ["log", "data", "index"];
 const FILE: &str = "number";
 /// Too large to be stored with the inode, so that data regions take part.
-const FILE_BYTES: usize = 5000;
+const FILE_BYTES: usize = 40_000;
 
 fn config(volume: &str, read_only: bool) -> ClientConfig {
     ClientConfig {
@@ -64,7 +64,7 @@ impl Program {
             let opened = client::open_through(connect(&cluster, name).await, config(name, false));
             let (client, root) = opened.await.expect("it mounts");
             let mount = Mount { client, root };
-            mount.write(root, FILE, &[0; FILE_BYTES]).await;
+            mount.write(root, FILE, &vec![0; FILE_BYTES]).await;
             mounts.push(mount);
         }
         while !snapshot::has_groups(&admin) {

@@ -63,6 +63,8 @@ pub(crate) struct CopyPacer {
     commits_until: Instant,
     /// The bytes and the time of the measurement in progress.
     sample: (u128, Duration),
+    /// The same of the last write, if none was in flight before it. A lone write shows the latency of a path, not its rate.
+    lone: Option<(u128, Duration)>,
     last_completion: Instant,
     measured: Option<Measured>,
 }
@@ -110,7 +112,7 @@ impl CopyPacer {
             return;
         }
         let busy = now.since(submitted.max(self.last_completion));
-        self.last_completion = now;
+        let follows = submitted < core::mem::replace(&mut self.last_completion, now);
         self.measured = self.current(now);
         if let Some(measured) = &mut self.measured {
             if submitted >= measured.at {
@@ -118,7 +120,13 @@ impl CopyPacer {
             }
             return;
         }
-        let (bytes, time) = (self.sample.0 + bytes as u128, self.sample.1 + busy);
+        if !follows {
+            self.lone = Some((bytes as u128, busy));
+            return;
+        }
+        let first = self.lone.take().unwrap_or_default();
+        let bytes = self.sample.0 + first.0 + bytes as u128;
+        let time = self.sample.1 + first.1 + busy;
         self.sample = (bytes, time);
         if bytes >= SAMPLE.0 || time >= SAMPLE.1 {
             self.sample = (0, Duration::ZERO);
@@ -175,6 +183,18 @@ mod tests {
     #[test]
     fn a_copy_fills_a_fast_link() {
         assert_eq!(copy(1000, 6).0, 100);
+    }
+
+    #[test]
+    fn lone_writes_do_not_make_a_link_slow() {
+        let (mut pacer, mut now) = (CopyPacer::default(), Instant(0));
+        for _ in 0..200 {
+            let submitted = now;
+            now = now + Duration::from_millis(12);
+            pacer.note_commit(now);
+            pacer.completed(now, submitted, SMALL_BYTES);
+        }
+        assert_eq!(pacer.pace(now).map(|it| it.piece_bytes), Some(LARGE_BYTES));
     }
 
     #[test]

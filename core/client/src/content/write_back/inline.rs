@@ -22,7 +22,8 @@ pub(crate) fn bytes_max(cx: &ContentContext<'_>, attr: &Attr, held_bytes: usize)
         return SMALL_INLINE_BYTES_MAX;
     }
     let in_volume = inline::bytes_max(attr.volume);
-    if cx.regions.is_inline_full(attr.ino) {
+    // The database takes space in large steps, and may be unable to return it.
+    if cx.regions.is_inline_full(attr.ino) || cx.session.is_low_on_space() {
         let held_pages = held_bytes.next_multiple_of(PAGE_BYTES);
         return held_pages.clamp(SMALL_INLINE_BYTES_MAX, in_volume);
     }
