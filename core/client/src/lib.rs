@@ -682,6 +682,7 @@ impl Client {
     pub fn inherit_unconfirmed(&mut self, all: &[Unconfirmed]) {
         let now = self.parts.env.now.mono;
         self.parts.requests.uncommitted.inherit(now, all);
+        requests::confirmations::drive(&mut self.parts.request_context());
     }
 
     /// The next record of the deferred queue. The driver must store it before it executes any output.
