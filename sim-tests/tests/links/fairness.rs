@@ -49,7 +49,7 @@ fn large_commits_pass_a_copy_on_a_gigabit_link() {
 
 #[test]
 fn commits_pass_the_copy_of_another_volume() {
-    check(beside(Load::TenantCopy, 96), (20, 160), 60.0);
+    check(beside(Load::TenantCopy, 96), (20, 160), 55.0);
 }
 
 #[test]
