@@ -4,7 +4,8 @@
 //! lease of the follower that saw them, to [`EXITED_LEADER_LEASE`]. The election is an ordinary one, with pre-vote, and
 //! succeeds early only if a quorum has seen the same.
 //!
-//! The driver starts with [`Input::Tick`], performs each [`Action`], and returns its result as the next input.
+//! The driver starts with [`Input::Tick`], performs each [`Action`], and returns its result as the next input. A leader whose
+//! transfer is overdue serves nothing, and counts as exited. Its lease ends at once, so the driver starts with [`Input::Waived`].
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -1,5 +1,6 @@
-//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited (P2).
+//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited, or its transfer is overdue (P2).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select;
@@ -12,6 +13,7 @@ use polyfs_net::wire::NodeIdentity;
 use polyfs_replication::failover::{Action, Failover, Input};
 use polyfs_schema::ids::ReplicaId;
 
+use super::consensus::Raft;
 use super::raft_state::read_state;
 use super::replica::Replica;
 use super::types::{Vote, plain_vote};
@@ -25,27 +27,76 @@ pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, links: &Links<R>, peer: N
     let vote = replica.metrics().borrow_watched().vote;
     let leader = links.node_of(replica.group(), ReplicaId(vote.leader_id.voted_for));
     if Failover::is_needed(plain_vote(vote), leader == Some(peer.node)) {
-        let (follower, links) = (replica.clone(), links.clone());
-        replica.state().log.runtime().spawn(async move {
-            let driven = std::pin::pin!(drive(&follower, &links, peer, vote));
-            select(follower.consensus.closing(), driven).await;
-        });
+        spawn(replica, Cause::Exit(peer), vote);
     }
 }
 
-/// `vote` is the suspected leader's. Returns `None` if Raft has stopped, or refuses the waiver.
-async fn drive<R: Runtime>(
-    replica: &Replica<R>,
-    links: &Links<R>,
-    peer: NodeIdentity,
-    vote: Vote,
-) -> Option<()> {
+/// The leader of `vote` has begun a transfer, and serves nothing. Its target needs the end of the log, which may take seconds
+/// to cross lossy links. So once the transfer is overdue, the followers hold an election, which the target need not win.
+pub(super) fn on_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) {
+    let wait = replica.allowance().yield_time(replica.round_trip(), 0);
+    spawn(replica, Cause::Transfer(wait), vote);
+}
+
+/// Another follower has found the transfer of `term` overdue. Its pre-vote comes next, so the lease ends before this returns.
+pub(super) async fn on_overdue_transfer<R: Runtime>(replica: &Replica<R>, term: u64) {
+    let vote = replica.metrics().borrow_watched().vote;
+    if vote.leader_id.term == term && awaits_transfer(replica, vote) {
+        waive_lease(replica, vote).await;
+        spawn(replica, Cause::Transfer(Duration::ZERO), vote);
+    }
+}
+
+/// Whether the replica still follows the leader of `vote`, and has not begun to replace it.
+fn awaits_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) -> bool {
+    let is_follower = vote.committed && vote.leader_id.voted_for != replica.id().0;
+    is_follower
+        && replica.metrics().borrow_watched().vote == vote
+        && !replica.leader_contact.is_abandoned(vote.leader_id.term)
+}
+
+#[derive(Clone, Copy)]
+enum Cause {
+    /// The connection to the leader's node has closed.
+    Exit(NodeIdentity),
+    /// The leader's transfer is overdue after this time.
+    Transfer(Duration),
+}
+
+fn spawn<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) {
+    let follower = replica.clone();
+    replica.state().log.runtime().spawn(async move {
+        let driven = std::pin::pin!(drive(&follower, cause, vote));
+        select(follower.consensus.closing(), driven).await;
+    });
+}
+
+/// Ends the lease of the leader of `vote`. The replica does not hibernate while the result is held.
+async fn waive_lease<R: Runtime>(replica: &Replica<R>, vote: Vote) -> Option<Arc<Raft<R>>> {
+    replica.wake(Duration::ZERO);
+    let raft = replica.resumed_raft().await;
+    // A transfer to the leader itself only ends openraft's lease here. Nothing is sent, and no vote is marked as a transfer.
+    let waiver = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
+    raft.handle_transfer_leader(waiver).await.ok()?.ok()?;
+    Some(raft)
+}
+
+/// `vote` is that of the leader to replace. Returns `None` if there is no need, Raft has stopped, or it refuses the waiver.
+async fn drive<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) -> Option<()> {
     let runtime = replica.state().log.runtime();
     let now = || runtime.now().mono;
+    let (mut raft, mut input) = (None, Input::Tick);
+    if let Cause::Transfer(wait) = cause {
+        runtime.sleep(wait).await;
+        awaits_transfer(replica, vote).then_some(())?;
+        replica.leader_contact.abandon(vote.leader_id.term);
+        tracing::info!(group = %replica.group(), "leadership transfer is overdue; starting an election");
+        raft = Some(waive_lease(replica, vote).await?);
+        input = Input::Waived {
+            voters: voters(replica),
+        };
+    }
     let mut failover = Failover::new(replica.group(), replica.id(), plain_vote(vote), now());
-    // Held from the waiver on, so that the replica does not hibernate.
-    let mut raft = None;
-    let mut input = Input::Tick;
     loop {
         input = match failover.handle_input(now(), input) {
             Action::Sleep(pause) => {
@@ -53,18 +104,17 @@ async fn drive<R: Runtime>(
                 Input::Tick
             }
             Action::Probe => Input::Probed {
-                seems_exited: links.seems_exited(peer),
+                seems_exited: match cause {
+                    Cause::Exit(peer) => replica.links.seems_exited(peer),
+                    Cause::Transfer(_) => true,
+                },
             },
             Action::WaiveLease
                 if replica
                     .leader_contact
                     .waive_lease(vote.leader_id.term, now()) =>
             {
-                replica.wake(Duration::ZERO);
-                let raft = raft.insert(replica.resumed_raft().await);
-                // A transfer to the leader itself only ends openraft's lease here. Nothing is sent, and no vote is marked as a transfer.
-                let waiver = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
-                raft.handle_transfer_leader(waiver).await.ok()?.ok()?;
+                raft = Some(waive_lease(replica, vote).await?);
                 polyfs_log::debug!(name: LogEvent::LeaderLeaseWaived.name(), group = %replica.group(), "the leader's process seems to have exited");
                 Input::Waived {
                     voters: voters(replica),

@@ -24,6 +24,8 @@ struct Known {
     led: u64,
     /// The latest term whose leadership it has transferred.
     transferred: Option<u64>,
+    /// The latest term of another leader whose transfer is overdue.
+    abandoned: Option<u64>,
     /// The term of its latest candidacy, and the last contact that it or any of its voters had with a leader.
     candidacy: Option<(u64, Instant)>,
     /// The term whose leader lease was ended early, and when that leader was last heard since.
@@ -39,6 +41,7 @@ impl LeaderContact {
             contact: None,
             led: 0,
             transferred: None,
+            abandoned: None,
             candidacy: None,
             waived: None,
             announced: None,
@@ -110,6 +113,17 @@ impl LeaderContact {
     /// Whether it has transferred `term`. It then serves nothing, so its timers must run until there is an election.
     pub(super) fn has_transferred(&self, term: u64) -> bool {
         self.0.lock().transferred == Some(term)
+    }
+
+    /// Records that the leader of `term` has begun a transfer, which is overdue.
+    pub(super) fn abandon(&self, term: u64) {
+        let mut known = self.0.lock();
+        known.abandoned = known.abandoned.max(Some(term));
+    }
+
+    /// Whether the leader of `term` is known to serve nothing, although its messages may still arrive.
+    pub(super) fn is_abandoned(&self, term: u64) -> bool {
+        self.0.lock().abandoned == Some(term)
     }
 
     /// Whether the process of the leader of `term` has seemed to exit.

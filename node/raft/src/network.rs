@@ -358,7 +358,9 @@ impl<R: Runtime> Network<R> {
             self.log.runtime().now().mono,
             self.log.detector().allowance(),
         );
-        let wait = allowance.leader_wait(self.round_trip(), self.leader_contact.has_exited(term));
+        let is_gone =
+            self.leader_contact.has_exited(term) || self.leader_contact.is_abandoned(term);
+        let wait = allowance.leader_wait(self.round_trip(), is_gone);
         self.campaign_delay.awaits_round() || self.leader_contact.had_contact_since(now - wait)
     }
 
@@ -478,7 +480,10 @@ impl<R: Runtime> Network<R> {
             tracing::info!(group = %self.ends.group, term = ask.vote.leader_id.term, "requesting a vote");
             RaftCall::Vote(ask)
         } else {
-            RaftCall::PreVote(ask)
+            // The voter may not have received the transfer. The vote that follows is an ordinary one.
+            let term = ask.vote.leader_id.term.saturating_sub(1);
+            let transfer = self.leader_contact.is_abandoned(term);
+            RaftCall::PreVote(VoteAsk { transfer, ..ask })
         };
         match self.ask(body, vec![], deadline).await {
             Ok(RaftReply::Vote {
@@ -722,13 +727,10 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         self.leader_contact
             .transfers(request.from_leader().leader_id.term);
         self.followers.lock().transferred = Some(*request.from_leader());
-        // The log's end may need a second to cross lossy links, and the group serves nothing meanwhile. A target that lacks
-        // only uncommitted entries wins without it, and any other loses its election.
-        let is_lossy = (self.log.detector()).with(|it, _| it.condition().has_lossy_links());
         let body = RaftCall::Transfer {
             from: *request.from_leader(),
             to: *request.to_node_id(),
-            last: request.last_log_id().copied().filter(|_| !is_lossy),
+            last: request.last_log_id().copied(),
         };
         match self.ask(body, vec![], option.hard_ttl()).await {
             Ok(RaftReply::Transfer(Ok(()))) => Ok(Ok(())),

@@ -14,13 +14,13 @@ use polyfs_raft::log::GroupLog;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::types::{Entry, GroupCommand};
 use polyfs_runtime_sim::{SimAsync, SimRuntime};
-use polyfs_schema::limits::RAFT_ELECTION_MIN;
+use polyfs_schema::limits::{EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
 use polyfs_store::state::StateDb;
 use polyfs_store::wal;
 
 use crate::nodes::support::cluster::{Cluster, name, store_config};
-use crate::nodes::support::masterless::GROUP;
-use crate::nodes::support::{Fabric, data_dir, disk, each, once, time};
+use crate::nodes::support::masterless::{GROUP, NODES};
+use crate::nodes::support::{Fabric, data_dir, disk, each, once, sample, time};
 
 /// openraft treats a durable vote as the completion of all earlier appends, and acknowledges them. An append whose
 /// payload is still being written to an extent must therefore finish first.
@@ -72,6 +72,25 @@ fn a_graceful_shutdown_transfers_leadership() {
             cluster.start(leader).await;
             cluster.converge().await;
         }
+    });
+}
+
+/// The target does not receive the transfer, and has just renewed the leader's lease.
+#[test]
+fn an_overdue_transfer_becomes_an_election_without_a_timeout() {
+    each(sample(0..8, 2), async |seed| {
+        let cluster = Cluster::masterless(seed).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("it has answered");
+        let replica = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
+        let target = 1 + (leader + seed % 2) % NODES;
+        cluster.fabric.cut(&name(leader), &name(target), true);
+        let old = replica(leader);
+        old.transfer_leadership(replica(target).id()).await;
+        time::sleep(EXITED_LEADER_LEASE * 9 / 10).await;
+        let mut others = (1..=NODES).filter(|it| *it != leader);
+        assert!(others.any(|it| replica(it).is_leader()), "seed {seed}");
+        assert_eq!(cluster.get(1).await, Some(1), "seed {seed}");
     });
 }
 

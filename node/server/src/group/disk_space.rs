@@ -149,17 +149,21 @@ impl<R: Runtime> Driver<R> {
         {
             return Refusal::Busy;
         }
-        let raft = self.replica.raft();
-        let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let replica = self.replica.clone();
+        let last = replica
+            .metrics()
+            .borrow_watched()
+            .last_log_index
+            .unwrap_or(0);
         let targets = to.iter().filter(|(target, _)| !target.is_witness());
         let target = targets.max_by_key(|(_, matched)| **matched);
         let target = target.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
-        let Some(target) = target.map(|(target, _)| target.0) else {
+        let Some(target) = target.map(|(target, _)| *target) else {
             // They catch up, since this leader accepts no more writes.
             return Refusal::Busy;
         };
         self.runtime.spawn(async move {
-            drop(raft.trigger().transfer_leader(target).await);
+            replica.transfer_leadership(target).await;
         });
         Refusal::Busy
     }

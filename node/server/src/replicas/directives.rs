@@ -87,7 +87,7 @@ async fn transfer_leadership<R: Runtime>(context: &Context<R>, leader: &Replica<
         return;
     }
     // The master repeats the directive while it is needed.
-    let _ = leader.raft().trigger().transfer_leader(to.0).await;
+    leader.transfer_leadership(to).await;
 }
 
 /// Whether the data queued for a replica's node takes longer than a heartbeat to send. A transfer request would overtake

@@ -78,8 +78,8 @@ async fn transfer_leadership<R: Runtime>(
         Some((Reverse(fitness), member.matched, member.replica))
     });
     let (.., target) = ranked.max()?;
-    let (raft, mut metrics) = (replica.raft(), replica.metrics());
-    raft.trigger().transfer_leader(target.0).await.ok()?;
+    let mut metrics = replica.metrics();
+    replica.transfer_leadership(target).await;
     loop {
         let leader = metrics.borrow_watched().current_leader;
         if leader.is_some_and(|leader| leader != own.0) {
