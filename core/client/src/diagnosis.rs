@@ -104,6 +104,8 @@ pub struct Wait {
     pub region: Option<GroupId>,
     /// The node that has the request, or else the region's last known leader.
     pub node: Option<NodeId>,
+    /// The leader keeps refusing the request, because another mount holds a lease or a lock.
+    pub is_contended: bool,
 }
 
 impl From<Resource> for Wait {
@@ -113,6 +115,7 @@ impl From<Resource> for Wait {
             state: None,
             region: None,
             node: None,
+            is_contended: false,
         }
     }
 }

@@ -33,8 +33,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(3);
 const RESUMPTION_TIME: Duration = Duration::from_secs(3);
 /// A failure is reported for this long, unless its region serves such a request again.
 const FAILURE_LIFE: Duration = Duration::from_secs(10);
-/// A leader that makes a request wait for another mount refuses it at least this often.
-const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// An unresponsive mount has lost everything that it held by then.
 const HOLDER_WAIT_MAX: Duration = SESSION_TERM.saturating_mul(2);
 
@@ -174,29 +172,30 @@ pub(crate) fn on_response(
 
 /// The regions and waits of those `calls` that have taken too long, in however many requests.
 fn slow_calls(cx: &mut RequestContext<'_>, calls: &[(CallId, Wait)]) -> Vec<(GroupId, Duration)> {
-    let now = cx.env.now.mono;
-    let is_refused = |at| now.since(at) < REFUSAL_INTERVAL_MAX;
-    let open = cx.requests.open.values();
-    let refused =
-        open.filter(|it| it.space == Space::Meta && it.retry.busy.is_some_and(is_refused));
-    let contended = refused.filter_map(|it| Some(cx.regions.find(it.space, it.place)?.group));
-    let (contended, troubles) = (SortedSet::from_iter(contended), &mut cx.requests.troubles);
+    let (now, troubles) = (cx.env.now.mono, &mut cx.requests.troubles);
     let mut slow = Vec::new();
     for (id, wait) in calls {
         let since = troubles.calls.entry(*id).or_insert(now);
-        let is_excused = wait.resource == Resource::Lock
-            || matches!(
-                wait.state,
-                Some(RequestState::NoSession | RequestState::NoSpace)
-            )
-            || wait.region.is_some_and(|it| contended.contains(&it));
-        if is_excused {
+        if !is_for_cluster(wait) {
             *since = now;
         }
         let waited = now.since(troubles.resumed.max(*since));
         slow.extend(wait.region.zip((waited >= SLOW_AFTER).then_some(waited)));
     }
     slow
+}
+
+/// Whether the time of a wait counts against the cluster.
+const fn is_for_cluster(wait: &Wait) -> bool {
+    match (wait.resource, wait.state) {
+        (Resource::Lock, _) | (_, Some(RequestState::NoSession | RequestState::NoSpace)) => false,
+        (_, Some(_)) => !wait.is_contended,
+        // Without a request of its own, a write-back waits for those of other files.
+        (resource, None) => matches!(
+            resource,
+            Resource::WriteBack | Resource::Buffer | Resource::DeferredChanges
+        ),
+    }
 }
 
 /// The current troubles, the worst first. `calls` are the [old ones](Troubles::old_calls).
@@ -290,7 +289,7 @@ fn wait_for_cluster(cx: &RequestContext<'_>, id: RequestId) -> Option<(Key, Inst
     let mut since = progress.max(pending.submitted);
     let mut is_read = !pending.slotted;
     if let Some(refused) = pending.retry.busy.filter(|_| pending.space == Space::Meta) {
-        if now.since(refused) >= REFUSAL_INTERVAL_MAX {
+        if !wait.is_contended {
             since = since.max(refused);
         } else if is_lock(&pending.body) || now.since(since) < HOLDER_WAIT_MAX {
             return None;
@@ -312,4 +311,26 @@ const fn is_lock(body: &RequestBody) -> bool {
         RequestBody::MetaOp(MetaOp::SetLock { .. })
             | RequestBody::MetaQuery(MetaQuery::TestLock { .. })
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_request_or_a_local_cause_excuses_a_call() {
+        let sent = |resource, is_contended| Wait {
+            state: Some(RequestState::Sent),
+            is_contended,
+            ..Wait::from(resource)
+        };
+        assert!(is_for_cluster(&sent(Resource::Metadata, false)));
+        assert!(is_for_cluster(&sent(Resource::EarlierCall, false)));
+        assert!(is_for_cluster(&Resource::WriteBack.into()));
+        assert!(!is_for_cluster(&sent(Resource::Lease, true)));
+        assert!(!is_for_cluster(&sent(Resource::Lock, false)));
+        for local in [Resource::EarlierCall, Resource::DiskCache, Resource::Lease] {
+            assert!(!is_for_cluster(&local.into()), "{local:?}");
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Explains the delay or failure of open requests.
 
+use core::time::Duration;
+
 use polyfs_schema::request::Space;
 
 use super::context::RequestContext;
@@ -7,6 +9,9 @@ use super::pending::{Follower, Owner, PendingRequest};
 use crate::diagnosis::{IoCause, RequestState, Resource, Wait};
 use crate::ids::RequestId;
 use crate::port::CallId;
+
+/// A leader that makes a request wait for another mount refuses it at least this often.
+const REFUSAL_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 /// The wait for a call's own oldest request.
 pub(crate) fn of_call(cx: &RequestContext<'_>, call: CallId) -> Option<Wait> {
@@ -50,6 +55,7 @@ pub(crate) fn of_request(cx: &RequestContext<'_>, id: RequestId) -> Option<Wait>
         RequestState::Busy
     };
 
+    let is_recent = |at| cx.env.now.mono.since(at) < REFUSAL_INTERVAL_MAX;
     let line = cx.regions.find(pending.space, pending.place);
     let message = retry
         .messages
@@ -64,6 +70,7 @@ pub(crate) fn of_request(cx: &RequestContext<'_>, id: RequestId) -> Option<Wait>
         state: Some(state),
         region: line.map(|line| line.group),
         node: flight.map(|it| it.node).or_else(|| line?.leader),
+        is_contended: pending.space == Space::Meta && retry.busy.is_some_and(is_recent),
     })
 }
 
