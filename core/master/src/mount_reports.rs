@@ -3,12 +3,13 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
-use polyfs_schema::ids::VolumeId;
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::mount_health::{HealthReport, MountName, REPORT_LIFE, Trouble};
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::time::Instant;
 
+use crate::sessions::Sessions;
 use crate::state::{MasterState, tokens};
 
 /// A token can fill only its own volume's share of the table.
@@ -34,6 +35,8 @@ pub struct MountReports {
     /// When the last entry for each volume's losses was proposed.
     losses: SortedMap<VolumeId, Instant>,
     swept: Instant,
+    /// The sessions of the mounts that may be unable to report.
+    pub(crate) silent: SortedSet<SessionId>,
 }
 
 impl MountReports {
@@ -75,6 +78,11 @@ impl MountReports {
             self.reports.insert(key, received);
         }
         Some(volume)
+    }
+
+    /// Records which mounts do not reach this master. Call it before the reports are judged.
+    pub fn note_sessions(&mut self, now: Instant, sessions: &Sessions) {
+        self.silent = SortedSet::from_iter(sessions.silent(now));
     }
 
     /// Whether an entry for a loss on this volume may be proposed now.

@@ -218,6 +218,13 @@ impl Sessions {
         }
     }
 
+    /// The sessions that have missed a renewal, or have had none at this master.
+    pub(crate) fn silent(&self, now: Instant) -> impl Iterator<Item = SessionId> {
+        let within = SESSION_RENEWAL * 2;
+        let all = self.expiries.keys().copied();
+        all.filter(move |id| self.presence(now, *id, within) != Presence::Present)
+    }
+
     /// The sessions whose terms are over, but which can still be renewed.
     pub fn retained(&self, now: Instant) -> impl Iterator<Item = SessionId> {
         let all = self.expiries.iter();

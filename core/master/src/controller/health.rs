@@ -232,10 +232,10 @@ impl Survey<'_> {
         }
     }
 
-    /// Whether the voters that the state records are too few. It records new ones only after their change is committed.
+    /// Whether too few of the voters that the state records still serve. It records new ones only after their change is committed.
     pub(super) fn lacks_recorded_voters(&self, info: &GroupSurvey<'_>) -> bool {
         let old = info.replicas.iter().filter(|held| held.role == Role::Voter);
-        old.clone().count() < self.voters_needed(info, old.count())
+        old.clone().filter(|held| held.serves()).count() < self.voters_needed(info, old.count())
     }
 
     /// Whether a change that makes a group redundant is uncommitted, or has yet to reach some voter.

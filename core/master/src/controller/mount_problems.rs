@@ -3,7 +3,7 @@
 //! Data that a recovery has lost never returns, so it does not affect the health. Every other trouble degrades the cluster.
 //! Reads that a region does not serve make it unavailable, with three exceptions:
 //!
-//! * Only the link of some mounts is at fault, and the volume has others.
+//! * Only the link of some mounts is at fault, and the volume has others that reach the master.
 //! * The region belongs to a volume that has chosen one replica.
 //! * Only tokens report it, and the master itself sees nothing wrong with that region.
 
@@ -63,8 +63,9 @@ impl Controller {
         }
 
         let mut sessions = SortedMap::<_, usize>::new();
-        for session in state.sessions.values().filter(|it| !it.ended) {
-            *sessions.entry(session.volume).or_default() += 1;
+        for (id, session) in &state.sessions {
+            let could_report = !session.ended && !reports.silent.contains(id);
+            *sessions.entry(session.volume).or_default() += usize::from(could_report);
         }
         let judge = |(mut problem, volume): (MountProblem, Option<VolumeId>)| {
             let affects_all = |volume| {

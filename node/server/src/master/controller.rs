@@ -116,12 +116,12 @@ impl<R: Runtime> ControllerDriver<R> {
         let status = if is_large {
             let (controller, mounts, now) = self
                 .leader
-                .with_term(|it, now| (it.controller.clone(), it.mounts.clone(), now))?;
+                .with_mounts(|it, now| (it.controller.clone(), it.mounts.clone(), now))?;
             self.compute(move || survey(&controller, &mounts, now))
                 .await?
         } else {
             self.leader
-                .with_term(|it, now| survey(&it.controller, &it.mounts, now))?
+                .with_mounts(|it, now| survey(&it.controller, &it.mounts, now))?
         };
         erasure::annotate(&self.leader, self.rollback.annotate(status))
     }

@@ -139,6 +139,14 @@ impl<R: Runtime> MasterLeader<R> {
         self.under_term(|term, now| use_it(&mut term.term_state, now))
     }
 
+    /// [`Self::with_term`], for a closure that judges the reports of mounts.
+    pub(super) fn with_mounts<T>(&self, use_it: impl FnOnce(&TermState, Now) -> T) -> Option<T> {
+        self.under_term(|term, now| {
+            (term.term_state.mounts).note_sessions(now.mono, &term.sessions);
+            use_it(&term.term_state, now)
+        })
+    }
+
     pub(super) async fn propose(&self, entry: Entry) -> Option<Applied> {
         let raft = self.replica()?.raft();
         let written = raft

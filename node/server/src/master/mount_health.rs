@@ -33,7 +33,7 @@ pub(super) async fn respond<R: Runtime>(
             }
             record(master, token, *report).await
         }
-        MountHealthRequest::List => master.with_term(|term, now| {
+        MountHealthRequest::List => master.with_mounts(|term, now| {
             let mut problems = (term.controller).mount_problems(now.mono, &state, &term.mounts);
             problems.truncate(LISTED_MAX);
             let health = MountHealth {

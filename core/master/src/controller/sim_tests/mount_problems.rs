@@ -10,6 +10,7 @@ use super::super::*;
 use super::stable;
 use super::world::World;
 use crate::mount_reports::{MOUNTS_PER_VOLUME_MAX, MountReports};
+use crate::sessions::{self, Sessions};
 
 const REGION: GroupId = GroupId(3);
 const TOKEN: PublicKey = PublicKey([1; 32]);
@@ -115,6 +116,20 @@ fn a_broken_link_is_an_outage_only_if_every_mount_has_it() {
     assert_eq!(it.judged(), [(Culprit::Link(leader), Degraded)]);
     it.send(None, report(2, |it| it.unreachable.push(leader)));
     assert_eq!(it.judged(), [(Culprit::Link(leader), Unavailable); 2]);
+}
+
+#[test]
+fn a_mount_that_does_not_reach_the_master_hides_no_outage() {
+    let mut it = Fixture::new();
+    let (leader, now) = (it.leader(), it.world.now());
+    it.send(None, report(1, |it| it.unreachable.push(leader)));
+    let ids = Vec::from_iter(it.world.state.sessions.keys().copied());
+    let mut sessions = Sessions::new(1, ids.clone(), now);
+    for (session, verdict) in [(ids[0], Unavailable), (ids[1], Degraded)] {
+        sessions.handle_input(now, sessions::Input::Renew { session, token: 0 });
+        it.reports.note_sessions(now.mono, &sessions);
+        assert_eq!(it.judged(), [(Culprit::Link(leader), verdict)]);
+    }
 }
 
 #[test]

@@ -76,6 +76,45 @@ fn status_is_not_ok_before_every_voter_has_the_new_membership() {
 }
 
 #[test]
+fn a_group_is_not_redundant_before_every_voter_knows_the_replacement_of_a_dead_one() {
+    let (mut world, group) = (stable(1, 4), GroupId::MASTER);
+    world.set("dead_after", "600s");
+    assert_eq!(world.settle(), Ok(()));
+    let (leader, voters) = (world.groups[&group].leader, world.voters(group));
+    let followers = Vec::from_iter(voters.iter().filter(|it| Some(**it) != leader));
+    let (dead, follower) = (*followers[0], *followers[1]);
+    let mut members = world.groups[&group].members.keys().copied();
+    let heir = members.find(|it| !voters.contains(it)).unwrap();
+    world.down.insert(world.created[&dead].1, u64::MAX);
+    world.run(20);
+    // The world stands still, apart from its heartbeats.
+    let under_replicated = |world: &mut World, missing| {
+        let known = world.groups.get_mut(&group).unwrap();
+        for (id, (role, matched)) in &mut known.members {
+            *matched = known.last_log - if *id == follower { missing } else { 0 };
+            *role = [Role::Voter, Role::Learner][usize::from(*id == dead)];
+        }
+        for _ in 0..3 {
+            world.step += 1;
+            world.report();
+        }
+        let now = world.now().mono;
+        world.controller.health(now, &world.state).under_replicated
+    };
+    let before_record = under_replicated(&mut world, 1);
+    for (replica, role) in [(heir, Role::Voter), (dead, Role::Learner)] {
+        (world.state).apply(Entry::SetRole {
+            group,
+            replica,
+            role,
+        });
+    }
+    let after_record = under_replicated(&mut world, 1);
+    let others = under_replicated(&mut world, 0);
+    assert_eq!([before_record, after_record], [others + 1; 2]);
+}
+
+#[test]
 fn a_dead_voter_stays_until_it_returns_or_is_replaced() {
     let mut world = with_dead(3, &[3]);
     assert_voters(&world, 3, 2);
