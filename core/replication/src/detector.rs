@@ -34,6 +34,7 @@ use self::gauge::{Gauge, WINDOW};
 use self::links::PeerLinks;
 use crate::allowance::Allowance;
 use crate::congestion::RETRANSMISSION;
+use crate::quiescence::SATURATED_DELAY;
 
 /// An outlier is this many times slower than some peer.
 const OUTLIER_RATIO: u32 = 4;
@@ -41,8 +42,6 @@ const OUTLIER_RATIO: u32 = 4;
 const DISK_LATE: Duration = Duration::from_millis(100);
 /// A request and its response pass through the executors' queues about this often.
 const QUEUE_PASSES: u32 = 4;
-/// Timers this late explain late responses.
-const TIMER_LATE: Duration = Duration::from_millis(40);
 /// Timers this late extend the deadlines of any node. Below that, a busy host would only postpone failover.
 const TIMER_OVERDUE: Duration = Duration::from_millis(100);
 /// The limit of a stall if the peers' disks have had stalls too, but have none now.
@@ -77,6 +76,8 @@ pub struct Detector {
     disks: Disks,
     timers: Gauge,
     links: PeerLinks,
+    /// The last verdict that found no [bad link](Self::bad_links).
+    links_good_at: Instant,
     busy_until: Instant,
     /// Until when a busy peer needs this node's figures.
     asked_until: Instant,
@@ -124,10 +125,15 @@ impl Detector {
         self.timers.record(self.clock.at(now), lateness);
     }
 
+    /// Records whether its uplink is slow and full. All links then queue, and a loss would leave that uplink idle.
+    pub const fn note_uplink(&mut self, is_full: bool) {
+        self.links.is_queueing = is_full;
+    }
+
     /// Records a wait for an acknowledgement that was as long as a retransmission. A probe sees only the rest of one.
     pub fn note_retransmission(&mut self, now: Instant, peer: NodeId, wait: Range<Instant>) {
         let (age, now) = (now.since(wait.start), self.clock.at(now));
-        if self.timers.longest(now) < TIMER_LATE {
+        if self.timers.longest(now) < SATURATED_DELAY {
             (self.links).record(now - age, peer, wait.end.since(wait.start));
         }
     }
@@ -191,9 +197,10 @@ impl Detector {
         // Its delay may have ended only because its leaders have left. They would then go in a circle.
         match self.condition.resource {
             Resource::Disk => disk = disk.max(self.condition.delay),
-            Resource::Network | Resource::Link(_) | Resource::Processor => {
+            Resource::Network | Resource::Processor => {
                 response = response.max(self.condition.delay)
             }
+            Resource::Link(_) => {}
         }
         PeerReport {
             fitness: self.condition.fitness,
@@ -218,12 +225,20 @@ impl Detector {
     pub fn judge(&mut self, now: Instant, is_crowded: bool) -> Condition {
         let now = self.clock.at(now);
         let timers = self.timers.repeated(now);
-        let is_overdue = timers >= TIMER_OVERDUE || is_crowded && timers >= TIMER_LATE;
+        let is_overdue = timers >= TIMER_OVERDUE || is_crowded && timers >= SATURATED_DELAY;
         let queueing = timers * QUEUE_PASSES * u32::from(is_overdue);
         self.response = queueing.max(self.links.least_delay(now));
 
         let (last, hold_down) = self.hold_down;
-        if let Some(condition) = self.outlier(now, is_crowded) {
+        let link = self.links.bad(now, self.longest_response(now)).next();
+        let link = link.filter(|_| !is_crowded);
+        if link.is_none() {
+            self.links_good_at = now;
+        }
+        // After a relay has replaced the link, its delays count as ongoing for half the window.
+        let link = link.filter(|_| now.since(self.links_good_at) >= WINDOW);
+        let link = link.map(|(peer, it)| Condition::new(Fitness::Slow, Resource::Link(peer), it));
+        if let Some(condition) = self.outlier(now, is_crowded).or(link) {
             // A fault that comes and goes within the window is one episode.
             let hold_down = match now.since(last) {
                 quiet if quiet < WINDOW => hold_down,
@@ -244,7 +259,7 @@ impl Detector {
         // Every completion passes through the executor, so a starved one shows in all meters. Timers may be a sample behind.
         let [longest, timers, _] = self.timers.ranked(now);
         let condition = |fitness, resource, delay| {
-            let is_starved = timers >= TIMER_LATE && timers * QUEUE_PASSES >= delay;
+            let is_starved = timers >= SATURATED_DELAY && timers * QUEUE_PASSES >= delay;
             match is_starved {
                 true => Condition::new(fitness, Resource::Processor, longest),
                 false => Condition::new(fitness, resource, delay),
@@ -267,11 +282,10 @@ impl Detector {
                 condition(Fitness::Slow, resource, delay?),
                 delay? / OUTLIER_RATIO,
             );
-            let is_faster = |peer: &PeerReport| match slow.resource {
-                Resource::Disk => peer.disk <= limit,
-                Resource::Network | Resource::Link(_) | Resource::Processor => {
-                    peer.response <= limit && !is_crowded
-                }
+            // A disk's delay that is attributed to the processor must stand out in both respects.
+            let is_faster = |peer: &PeerReport| {
+                (resource != Resource::Disk || peer.disk <= limit)
+                    && (slow.resource == Resource::Disk || peer.response <= limit && !is_crowded)
             };
             peers().any(is_faster).then_some(slow)
         })
@@ -280,10 +294,8 @@ impl Detector {
     /// The peers whose link is repeatedly late although neither end is. A relay can replace it.
     pub fn bad_links(&mut self, now: Instant) -> Vec<NodeId> {
         let now = self.clock.at(now);
-        let own = self.longest_response(now);
-        let late = self.links.late(now);
-        let bad = late.filter(|(_, delay, peer)| own.max(peer.response) <= *delay / OUTLIER_RATIO);
-        bad.map(|(node, ..)| node).collect()
+        let bad = self.links.bad(now, self.longest_response(now));
+        bad.map(|(node, _)| node).collect()
     }
 
     /// The latest verdict.
@@ -316,6 +328,15 @@ impl Detector {
         let sync = self.disks.syncs(now)[0].max(self.disks.log_wait(now));
         Allowance::new(sync, self.response)
     }
+}
+
+/// The report of a peer that may run release 0.4.0. Its `response` omits the queue of its uplink, which only the flag shows.
+#[must_use]
+pub const fn legacy_report(mut report: PeerReport) -> PeerReport {
+    if report.delays_links {
+        report.response = Duration::MAX;
+    }
+    report
 }
 
 /// Whether a peer is so much faster that a disk which has been waiting for `wait` counts as stalled.

@@ -49,7 +49,7 @@ pub const PARK_AFTER: Duration = Duration::from_secs(5);
 /// Up to this many awake replicas cause no overload, so none is suspended.
 const FEW_AWAKE: usize = 32;
 /// A timer this late shows a saturated executor. A heartbeat passes through its queue about ten times, and would time out.
-const SATURATED_DELAY: Duration = Duration::from_millis(40);
+pub(crate) const SATURATED_DELAY: Duration = Duration::from_millis(40);
 /// A replica that cannot become quiescent is suspended after it has been awake for this long.
 const SUSPEND_AFTER: Duration = Duration::from_secs(10);
 /// The same on a saturated node.

@@ -37,6 +37,8 @@ const PROBATION: Backoff = Backoff::millis(3_000, 60_000);
 const ECHO_SPREAD_MAX: Duration = Duration::from_millis(150);
 /// Such a path passes a few tests by chance, so its probation doubles this often.
 const LOSSY_DOUBLINGS: u32 = 2;
+/// A relay is not blamed for a late link at first, because the failure detector remembers the path before it.
+const RELAY_TRIAL: Duration = Duration::from_secs(6);
 /// A direct path that fails within this time after a return is flapping.
 const FLAP_WITHIN: Duration = Duration::from_secs(60);
 /// The pause before a node redials a lost peer that it does not need. Behind NAT, only that keeps the node reachable.
@@ -210,6 +212,10 @@ pub struct Route {
     searches: Retry,
     /// The relay of the connection that is in use, or was last.
     relay: Option<NodeId>,
+    /// When that relay was taken.
+    relayed_at: Instant,
+    /// The relayed connection counts as stalled only because of [`Input::Late`].
+    is_relay_late: bool,
     seems_exited: bool,
     trials: Retry,
     probing_since: Option<Instant>,
@@ -256,6 +262,12 @@ impl Route {
         self.relay
     }
 
+    /// The relay that a search must not ask, because the connection through it is late.
+    #[must_use]
+    pub fn late_relay(&self) -> Option<NodeId> {
+        self.relay.filter(|_| self.is_relay_late)
+    }
+
     /// Whether the direct connection may carry the tunnels of other pairs.
     #[must_use]
     pub const fn trusts_direct(&self) -> bool {
@@ -268,9 +280,15 @@ impl Route {
         if input == Input::Late {
             self.late_until = now + WANTED_FOR;
         }
+        if paths.relay != self.paths.relay {
+            self.relayed_at = now;
+        }
+        let is_tried = paths.relay.is_some() && now.since(self.relayed_at) >= RELAY_TRIAL;
+        let is_late = now < self.late_until && (paths.relay.is_none() || is_tried);
+        self.is_relay_late = is_late && is_tried && !paths.is_stalled;
         // A relay helps only if neither end is at fault. A node can tell, and a mount must try.
         paths.is_stalled |= match self.is_node {
-            true => now < self.late_until && paths.relay.is_none(),
+            true => is_late,
             false => paths.is_losing_packets,
         };
         self.observe(paths);
@@ -405,7 +423,12 @@ impl Route {
         probation.slowest = probation.slowest.max(unexplained);
         let is_even = probation.slowest <= probation.fastest * 2 + ECHO_SPREAD_MAX;
         self.is_lossy |= !is_even;
-        is_even || self.paths.is_stalled
+        is_even || self.is_relay_stalled()
+    }
+
+    /// Whether any direct path is better. A late relay still works.
+    const fn is_relay_stalled(&self) -> bool {
+        self.paths.is_stalled && !self.is_relay_late
     }
 
     fn note_unreachable(&mut self, through: Option<NodeId>) {
@@ -453,7 +476,7 @@ impl Route {
     }
 
     fn test_direct(&mut self, actions: &mut Vec<Action>) {
-        let probation = match self.paths.is_stalled {
+        let probation = match self.is_relay_stalled() {
             true => Duration::ZERO,
             false => PROBATION.at(self.flaps + u32::from(self.is_lossy) * LOSSY_DOUBLINGS),
         };

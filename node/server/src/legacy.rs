@@ -1,4 +1,4 @@
-//! Brings a cluster from before feature level 10 into service.
+//! Brings a cluster from before feature level 10 into service, and reads the probes of nodes at that level.
 //!
 //! Its nodes only elect and replay their logs, until the master has raised the level. That is safe only if no node of the
 //! old cluster still runs, because its mounts may have unsaved writes. So a node checks its peers before it changes its
@@ -11,6 +11,8 @@ use polyfs_net::links::{Links, cluster_at};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::identity;
 use polyfs_raft::node_records::LEVEL_RECORD;
+use polyfs_replication::detector;
+use polyfs_schema::condition::PeerReport;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::node::Peers;
@@ -21,6 +23,14 @@ use polyfs_store::state::{StateConfig, StateDb, check_header};
 
 use crate::master::leader::MasterLeader;
 use crate::peers::PEERS;
+
+/// A peer's report for the failure detector. At level 10, the peer may run release 0.4.0.
+pub(crate) fn peer_report<R: Runtime>(links: &Links<R>, report: PeerReport) -> PeerReport {
+    match links.gate().level() > Some(Level::BASE) {
+        true => report,
+        false => detector::legacy_report(report),
+    }
+}
 
 /// The cluster of a stopped node whose store is below level 10.
 pub struct OldCluster {

@@ -368,6 +368,7 @@ impl<R: Runtime> Server<R> {
             }
             Call::Probe(report) => {
                 let detector = self.node.parts.context.detector();
+                let report = crate::legacy::peer_report(self.node.links(), report);
                 Reply::Probe(detector.with(|it, now| it.respond(now, peer.node, report)))
             }
             Call::SealPlan(plan) => {

@@ -11,6 +11,7 @@ use polyfs_schema::condition::PeerReport;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
+use super::OUTLIER_RATIO;
 use super::gauge::Gauge;
 use crate::congestion::RETRANSMISSION;
 
@@ -57,6 +58,8 @@ pub(super) struct PeerLinks {
     peers: SortedMap<NodeId, Peer>,
     /// The round trips of the best link.
     round_trips: Gauge,
+    /// No wait counts, because it may be in the queue of this node's uplink.
+    pub(super) is_queueing: bool,
 }
 
 impl PeerLinks {
@@ -79,7 +82,7 @@ impl PeerLinks {
             peer.is_measured = rank < MEASURED_MAX;
             if let Some(sent) = peer.probe_sent {
                 // The longest waits must not be the last to count.
-                peer.record_probe(now, sent, *idle);
+                peer.record_probe(now, sent, *idle * u32::from(!self.is_queueing));
             } else {
                 peer.probe_sent = Some(now);
                 due.push(*node);
@@ -104,18 +107,18 @@ impl PeerLinks {
             (*began, *least) = (now, [round_trip, least[0]]);
         }
         least[0] = least[0].min(round_trip);
-        peer.record_probe(now, sent, idle);
+        peer.record_probe(now, sent, idle * u32::from(!self.is_queueing));
         (peer.round_trip, peer.report) = (round_trip, Some((now, report)));
         let best = match self.measured(now).count() {
             // The round trip to a sole peer includes that peer's own delay.
-            0 | 1 => self.measured(now).find_map(|(_, it)| it.shortest()),
+            0 | 1 if !self.is_queueing => self.measured(now).find_map(|(_, it)| it.shortest()),
             _ => self.measured(now).map(|(_, it)| it.round_trip).min(),
         };
         self.round_trips.record(now, best.unwrap_or_default());
     }
 
     pub(super) fn record(&mut self, began: Instant, node: NodeId, delay: Duration) {
-        if let Some(peer) = self.peers.get_mut(&node) {
+        if let Some(peer) = self.peers.get_mut(&node).filter(|_| !self.is_queueing) {
             peer.delays.record(began, delay);
         }
     }
@@ -166,14 +169,16 @@ impl PeerLinks {
         Some(all.ongoing(now, RETRANSMISSION)?.min(quorum))
     }
 
-    /// The links with an ongoing delay, and their peers' reports.
-    pub(super) fn late(
+    /// The links with an ongoing delay that neither the node's `own` response time nor that of the peer explains.
+    pub(super) fn bad(
         &self,
         now: Instant,
-    ) -> impl Iterator<Item = (NodeId, Duration, &PeerReport)> {
+        own: Duration,
+    ) -> impl Iterator<Item = (NodeId, Duration)> {
         self.measured(now).filter_map(move |(node, peer)| {
             let delay = peer.delays.ongoing(now, RETRANSMISSION)?;
-            Some((*node, delay, peer.report(now)?))
+            let ends = own.max(peer.report(now)?.response);
+            (ends <= delay / OUTLIER_RATIO).then_some((*node, delay))
         })
     }
 

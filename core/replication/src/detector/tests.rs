@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::rng::Rng;
+use crate::uplink::UplinkMeter;
 
 const STEP: Duration = Duration::from_millis(10);
 const TICK_STEPS: u64 = 25;
@@ -25,7 +26,10 @@ struct World {
     links: [[(u64, Duration); 3]; 3],
     /// For how long each node's links have moved no bulk data.
     idle: [Duration; 3],
-    probes: Vec<(Instant, usize, usize)>,
+    /// The nodes that run release 0.4.0, and have recently filled a slow uplink.
+    old_and_loaded: &'static [usize],
+    /// When each ends, its nodes, and its wait for retransmissions, during which no bulk data moves either.
+    probes: Vec<(Instant, usize, usize, Duration)>,
     /// The worst verdict of each node so far.
     worst: [Fitness; 3],
 }
@@ -43,6 +47,7 @@ impl World {
             timer_lateness: [Duration::ZERO; 3],
             links: Default::default(),
             idle: [Duration::MAX; 3],
+            old_and_loaded: &[],
             probes: Vec::new(),
             worst: Default::default(),
         }
@@ -69,14 +74,19 @@ impl World {
                 }
             }
             let now = self.now;
-            for (_, from, to) in self.probes.extract_if(.., |it| it.0 <= now) {
-                let report = self.nodes[from].report(now);
+            let as_sent_by = |node, report| match self.old_and_loaded.contains(&node) {
+                true => legacy_report(PeerReport {
+                    response: Duration::ZERO,
+                    delays_links: true,
+                    ..report
+                }),
+                false => report,
+            };
+            for (_, from, to, lost) in self.probes.extract_if(.., |it| it.0 <= now) {
+                let report = as_sent_by(from, self.nodes[from].report(now));
                 let response = self.nodes[to].respond(now, NodeId(from as u64), report);
-                self.nodes[from].probe_ended(
-                    now,
-                    (NodeId(to as u64), self.idle[from]),
-                    Some(response),
-                );
+                let peer = (NodeId(to as u64), self.idle[from].max(lost));
+                self.nodes[from].probe_ended(now, peer, Some(as_sent_by(to, response)));
             }
         }
         NODES.map(|node| self.nodes[node].condition().fitness)
@@ -103,10 +113,11 @@ impl World {
             let peer = usize::try_from(peer.0).unwrap();
             let (percent, mut delay) = self.links[node][peer];
             delay += self.timer_lateness[node] + self.timer_lateness[peer];
+            let mut lost = Duration::ZERO;
             while self.rng.below(100) < percent {
-                delay += millis(210);
+                lost += millis(210);
             }
-            self.probes.push((now + delay, node, peer));
+            self.probes.push((now + delay + lost, node, peer, lost));
         }
         self.worst[node] = self.worst[node].max(detector.judge(now, false).fitness);
     }
@@ -196,14 +207,32 @@ fn a_lossy_node_takes_the_blame_for_its_links() {
 }
 
 #[test]
-fn both_ends_of_one_lossy_link_look_for_a_relay_and_stay_healthy() {
+fn both_ends_of_one_lossy_link_look_for_a_relay_and_name_the_link_if_none_helps() {
     for seed in polyfs_seeds::wanted(0..20) {
         let mut world = World::warm(seed, DiskWork::Log);
         world.set_link((0, 1), 40, Duration::ZERO);
-        world.run(millis(12_000));
+        world.run(WINDOW);
         assert_eq!(world.worst, [Healthy; 3], "seed {seed}");
+        assert_eq!(world.run(WINDOW), [Slow, Slow, Healthy], "seed {seed}");
+        let named = [0, 1].map(|node| world.resource(node));
+        assert_eq!(named, [1, 0].map(|it| Resource::Link(NodeId(it))));
         let bad = NODES.map(|node| world.nodes[node].bad_links(world.now));
         assert_eq!(bad, [&[NodeId(1)][..], &[NodeId(0)], &[]], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_lossy_link_that_a_relay_replaces_makes_no_outlier() {
+    for seed in polyfs_seeds::wanted(0..20) {
+        let mut world = World::warm(seed, DiskWork::Log);
+        world.set_link((0, 1), 40, Duration::ZERO);
+        while (world.nodes.iter_mut()).all(|it| it.bad_links(world.now).is_empty()) {
+            world.run(millis(250));
+        }
+        world.run(millis(1500));
+        world.links = Default::default();
+        world.run(WINDOW * 2);
+        assert_eq!(world.worst, [Healthy; 3], "seed {seed}");
     }
 }
 
@@ -233,7 +262,7 @@ fn a_node_that_starts_while_all_links_are_slow_makes_no_outliers() {
         }
         world.run(millis(before));
         (world.nodes[2], world.began[2]) = (Detector::new(world.now), None);
-        world.probes.retain(|(_, from, _)| *from != 2);
+        world.probes.retain(|(_, from, ..)| *from != 2);
         world.run(millis(30_000));
         assert_eq!(world.worst, [Healthy; 3], "after {before} ms");
     }
@@ -263,16 +292,90 @@ fn a_starved_node_is_an_outlier_beside_a_sole_peer() {
 }
 
 #[test]
-fn bulk_data_excuses_a_queue_while_it_moves() {
-    for (idle, verdict) in [(millis(50), Healthy), (Duration::MAX, Slow)] {
+fn bulk_data_excuses_a_queue_while_it_moves_but_no_loss() {
+    for (idle, percent, queue, verdict) in [
+        (millis(50), 0, 400, Healthy),
+        (Duration::MAX, 0, 400, Slow),
+        (millis(50), 40, 0, Slow),
+    ] {
         let mut world = World::warm(0, DiskWork::Log);
         world.idle[0] = idle;
         for peer in [1, 2] {
-            world.set_link((0, peer), 0, millis(400));
+            world.set_link((0, peer), percent, millis(queue));
         }
         world.run(millis(10_000));
         assert_eq!(world.worst, [verdict, Healthy, Healthy]);
     }
+}
+
+#[test]
+fn a_slow_uplink_excuses_delays_only_while_it_is_full() {
+    let (slow, fast) = (1_250_000, 125_000_000);
+    for (rate, percent, verdict) in [(slow, 90, Healthy), (slow, 20, Slow), (fast, 90, Slow)] {
+        let (mut world, mut uplink) = (World::new(0, DiskWork::Log), UplinkMeter::default());
+        let mut send = |world: &mut World, percent: u64, span| {
+            for _ in 0..span / 10 {
+                world.run(STEP);
+                for peer in [1, 2].map(|it| Some(NodeId(it))) {
+                    uplink.acknowledged(world.now, peer, rate * percent / 20_000, percent == 100);
+                }
+                world.nodes[0].note_uplink(uplink.is_slow_and_full(world.now));
+            }
+        };
+        send(&mut world, 100, 5000);
+        for step in 0..40 {
+            for peer in [1, 2] {
+                world.set_link((0, peer), 0, millis(250 * (step % 2)));
+            }
+            send(&mut world, percent, 400);
+        }
+        assert_eq!(world.worst[0], verdict, "{percent}% of {rate} B/s in use");
+    }
+}
+
+#[test]
+fn the_queue_of_a_sole_peer_makes_no_bad_link() {
+    let mut world = World::new(0, DiskWork::Log);
+    for link in [(0, 1), (0, 2)] {
+        world.set_link(link, 0, millis(3_600_000));
+    }
+    world.run(millis(2000));
+    world.nodes[2].note_uplink(true);
+    world.set_link((1, 2), 0, millis(300));
+    world.run(millis(30_000));
+    assert_eq!(world.worst, [Healthy; 3]);
+}
+
+#[test]
+fn the_queues_of_peers_of_an_earlier_release_make_no_outlier() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.old_and_loaded = &[1, 2];
+    for peer in [1, 2] {
+        world.set_link((0, peer), 0, millis(300));
+    }
+    world.run(millis(3000));
+    world.links = Default::default();
+    world.run(millis(3000));
+    assert_eq!(world.worst[0], Healthy);
+    assert_eq!(world.nodes[0].bad_links(world.now), []);
+}
+
+#[test]
+fn late_timers_make_no_outlier_among_equally_slow_disks() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.disk_times = [140, 120, 160].map(millis);
+    world.run(millis(1000));
+    world.timer_lateness[0] = SATURATED_DELAY;
+    world.run(millis(30_000));
+    assert_eq!(world.worst, [Healthy; 3]);
+}
+
+#[test]
+fn a_disk_is_an_outlier_once_the_late_timers_of_all_nodes_do_not_explain_it() {
+    let mut world = World::warm(0, DiskWork::Log);
+    (world.timer_lateness, world.disk_times[0]) = ([millis(90); 3], millis(400));
+    assert_eq!(world.run(millis(3000)), [Slow, Healthy, Healthy]);
+    assert_eq!(world.resource(0), Resource::Disk);
 }
 
 /// The peers fill their uplinks, and the node itself is idle.
@@ -337,12 +440,21 @@ fn retransmissions_on_most_links_make_a_node_slow_unless_something_explains_them
     };
     assert_eq!(verdict(&[1, 2], |_| ()), Slow, "both links lose packets");
     assert_eq!(verdict(&[1], |_| ()), Healthy);
-    let is_short_of_cpu = |world: &mut World| world.timer_lateness[0] = TIMER_LATE;
+    let is_short_of_cpu = |world: &mut World| world.timer_lateness[0] = SATURATED_DELAY;
     assert_eq!(verdict(&[1, 2], is_short_of_cpu), Healthy);
     let all_are_throttled = |world: &mut World| {
         world.timer_lateness = [millis(90); 3];
     };
     assert_eq!(verdict(&[1, 2], all_are_throttled), Healthy);
+    let fills_its_uplink = |world: &mut World| world.nodes[0].note_uplink(true);
+    assert_eq!(verdict(&[1, 2], fills_its_uplink), Healthy);
+    let peers_queue = |world: &mut World| {
+        for (peer, link) in [(1, (0, 1)), (2, (0, 2)), (2, (1, 2))] {
+            world.nodes[peer].note_uplink(true);
+            world.set_link(link, 0, millis(200));
+        }
+    };
+    assert_eq!(verdict(&[1, 2], peers_queue), Healthy, "its peers queue");
 }
 
 #[test]

@@ -206,6 +206,23 @@ fn a_node_leaves_a_link_that_its_detector_finds_late() {
 }
 
 #[test]
+fn a_relay_that_stays_late_is_replaced_but_not_by_a_lossy_direct_path() {
+    let mut model = Model::new(Link::Drops);
+    model.run(400);
+    model.link = Link::DelaysEchoes(2);
+    let searches = |model: &Model| model.count(|it| matches!(it, Action::Search { .. }));
+    let before = searches(&model);
+    for second in 1..=20 {
+        model.feed(Input::Late);
+        let is_tried = second > RELAY_TRIAL.as_secs();
+        assert_eq!(model.route.late_relay(), is_tried.then_some(RELAY));
+        assert_eq!(searches(&model) > before, is_tried, "at {second} s");
+        model.run(1_000);
+        assert_eq!(model.paths.relay, Some(RELAY));
+    }
+}
+
+#[test]
 fn a_mount_leaves_a_lossy_link_but_a_node_waits_for_its_detector() {
     for (is_node, relay) in [(false, Some(RELAY)), (true, None)] {
         let mut model = Model::new(Link::Works);

@@ -119,9 +119,11 @@ impl<R: Runtime> Links<R> {
     fn relays_to_ask(&self, node: NodeId, round: u32) -> Vec<NodeId> {
         let (mut connected, mut others) = (Vec::new(), Vec::new());
         let peers = self.inner.peers.lock();
+        let late = peers.get(&node).and_then(|peer| peer.route.late_relay());
+        let may_relay = |id: &NodeId| *id != node && Some(*id) != late;
         for (id, peer) in peers.iter() {
             match peer.carrier() {
-                _ if *id == node || self.is_me(*id) => {}
+                _ if !may_relay(id) || self.is_me(*id) => {}
                 Some(conn) if !conn.is_stalled() => {
                     connected.push(*id);
                 }
@@ -131,7 +133,7 @@ impl<R: Runtime> Links<R> {
         }
         let own = peers.get(&node).and_then(|peer| peer.route.relay());
         let in_use = || peers.values().find_map(|peer| peer.live()?.relay());
-        let proven = own.or_else(in_use).filter(|relay| *relay != node);
+        let proven = own.or_else(in_use).filter(may_relay);
         let salt = self.inner.salt.get_or_init(|| self.inner.runtime.random());
         let salt = u32::try_from(salt.wrapping_add(node.0) % (1 << 32)).expect("32 bits");
         choose_relays(round, salt, proven, &connected, &others)

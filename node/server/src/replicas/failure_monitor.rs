@@ -18,6 +18,7 @@ use polyfs_schema::time::Instant;
 use crate::context::Context;
 use crate::group::Group;
 use crate::groups::Groups;
+use crate::legacy;
 use crate::master_client::MasterClient;
 use crate::replicas::shutdown;
 
@@ -100,14 +101,14 @@ impl<R: Runtime> FailureMonitor<R> {
             self.peers = (peers, now + PEERS_LIFE);
         }
         let (links, detector) = (self.context.links(), self.context.detector());
-        let is_queueing = links.uplink().is_slow_and_full(now);
+        note_uplink(&self.context);
         let (mut peers, mut conns) = (Vec::new(), Vec::new());
         for node in self.peers.0.iter().copied() {
             let Some(conn) = links.to(node) else { continue };
-            if let Some(wait) = conn.take_retransmission().filter(|_| !is_queueing) {
+            if let Some(wait) = conn.take_retransmission() {
                 detector.with(|it, now| it.note_retransmission(now, node, wait));
             }
-            peers.push((node, idle_time(&self.context, &conn)));
+            peers.push((node, conn.idle_time()));
             conns.push(conn);
         }
         let due = detector.with(|it, now| it.begin_probes(now, &peers));
@@ -126,11 +127,12 @@ impl<R: Runtime> FailureMonitor<R> {
                 return;
             };
             let report = match reply {
-                Reply::Probe(report) => Some(report),
+                Reply::Probe(report) => Some(legacy::peer_report(context.links(), report)),
                 _ => None,
             };
             let conn = link.1.upgrade();
-            let idle = conn.map_or(Duration::ZERO, |it| idle_time(&context, &it));
+            let idle = conn.map_or(Duration::ZERO, |it| it.idle_time());
+            note_uplink(&context);
             (context.detector()).with(|it, now| it.probe_ended(now, (node, idle), report));
         };
         conn.ask(call, vec![], Box::new(answer));
@@ -184,13 +186,10 @@ impl<R: Runtime> FailureMonitor<R> {
     }
 }
 
-/// For how long no bulk data has moved that a probe on `conn` may be queued behind. All connections share a slow uplink.
-fn idle_time<R: Runtime>(context: &Context<R>, conn: &Conn) -> Duration {
+fn note_uplink<R: Runtime>(context: &Context<R>) {
     let now = context.runtime().now().mono;
-    match context.links().uplink().is_slow_and_full(now) {
-        true => Duration::ZERO,
-        false => conn.idle_time(),
-    }
+    let is_full = context.links().uplink().is_slow_and_full(now);
+    context.detector().with(|it, _| it.note_uplink(is_full));
 }
 
 fn log_change(last: Fitness, condition: Condition) {
