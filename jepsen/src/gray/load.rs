@@ -146,7 +146,8 @@ impl Program {
             recorded(&mut || file.sync_all())
         };
         match worker.kind {
-            Kind::Fsync => save(2 * PAGE_BYTES, 0),
+            // Beyond the size of an inline file, so that it commits in a data region.
+            Kind::Fsync => save(2 * PAGE_BYTES, LARGE_BYTES as u64),
             Kind::LargeWrite => save(LARGE_BYTES, round % LARGE_BLOCKS * LARGE_BYTES as u64),
             Kind::Create => {
                 let path = self.point.join(format!("new{}-{round}", worker.mount));

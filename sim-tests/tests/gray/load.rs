@@ -222,7 +222,9 @@ impl Mount {
         let fill = round.to_le_bytes()[0];
         match kind {
             Kind::Fsync => {
-                recorded(self.locked.write(0, vec![fill; 2 * PAGE_BYTES])).await?;
+                // Beyond the size of an inline file, so that it commits in a data region.
+                let offset = LARGE_BYTES as u64;
+                recorded(self.locked.write(offset, vec![fill; 2 * PAGE_BYTES])).await?;
                 recorded(self.locked.fsync()).await?;
             }
             Kind::LargeWrite => {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use polyfs_model::availability::{Kind, LeaderChanges};
 use polyfs_runtime_sim::true_time;
-use polyfs_schema::condition::{Fitness, Resource};
+use polyfs_schema::condition::Resource;
 use polyfs_schema::status::Verdict;
 use polyfs_sim_tests::cluster::gray::{Direction, GrayFault, HANGS};
 
@@ -77,7 +77,7 @@ fn expect_steady_leaders(scenario: &Scenario) {
     }
 }
 
-/// No node but the victim of a host's fault is an outlier, and that names the resource which has failed.
+/// No node but the victim of a host's fault has been an outlier, and that names the resource which has failed.
 fn expect_right_blame(scenario: &Scenario, target: Target, fault: GrayFault) {
     let cause = match fault {
         GrayFault::SlowSyncs(_) | GrayFault::SlowDataDisk(_) | GrayFault::SlowReads(_) => {
@@ -88,14 +88,19 @@ fn expect_right_blame(scenario: &Scenario, target: Target, fault: GrayFault) {
             Resource::Network
         }
     };
-    for (number, node) in scenario.bed.nodes() {
-        let (condition, is_victim) = (
-            node.condition(),
-            target == Target::Host && number == scenario.victim,
-        );
-        if condition.fitness != Fitness::Healthy && !(is_victim && condition.resource == cause) {
+    let (outliers, is_host) = (scenario.outliers.borrow(), target == Target::Host);
+    for (number, condition) in &*outliers {
+        if !(is_host && *number == scenario.victim && condition.resource == cause) {
             scenario.violation(format!("node {number} is blamed: {condition:?}"));
         }
+    }
+    // A follower may read nothing, and elections replace a node whose connections are blocked.
+    let may_hide = matches!(
+        fault,
+        GrayFault::SlowReads(_) | GrayFault::DropsLargeFrames(_)
+    );
+    if is_host && !may_hide && outliers.is_empty() {
+        scenario.violation("the victim is no outlier".to_owned());
     }
 }
 
@@ -263,6 +268,29 @@ fn one_host_loses_large_frames() {
 #[ignore = "a variant, for `cargo xtask nightly`"]
 fn one_link_loses_packets() {
     is_masked(Target::Link, GrayFault::Lossy(Direction::Both));
+}
+
+/// The mounts stay at the ends of the link, and are served by the third host.
+#[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
+fn one_link_loses_packets_without_a_relay() {
+    each(Target::Link, async |scenario: &Scenario| {
+        for machine in scenario.bed.machines() {
+            scenario.bed.world().network().set_relaying(machine, false);
+        }
+        scenario.begin(GrayFault::Lossy(Direction::Both));
+        scenario.wait(2 * ADAPTATION).await;
+        let (ends, outliers) = ([scenario.victim, scenario.peer], scenario.outliers.take());
+        let mut named = outliers.iter();
+        if outliers.is_empty()
+            || named
+                .any(|(node, it)| !ends.contains(node) || !matches!(it.resource, Resource::Link(_)))
+        {
+            scenario.violation(format!("the link is not named: {outliers:?}"));
+        }
+        scenario.recover().await;
+        scenario.expect_no_failures(&Kind::ALL);
+    });
 }
 
 #[test]

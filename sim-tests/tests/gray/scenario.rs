@@ -1,6 +1,7 @@
 //! Three hosts with a node each, two mounts under load, and an operator who runs `status` every second.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use polyfs_access::status::{self, ClusterView};
 use polyfs_model::availability::{Kind, Record};
 use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::{Machine, World, true_time};
+use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::security::Principal;
 use polyfs_schema::status::Verdict;
@@ -57,6 +59,8 @@ pub(super) struct Scenario {
     pub(super) baseline: Range<Duration>,
     /// When the fault began.
     pub(super) began: Duration,
+    /// The latest verdict that has made each node an outlier.
+    pub(super) outliers: RefCell<BTreeMap<usize, Condition>>,
     target: Target,
     mounts: Vec<(Process, Mount)>,
     /// The operator, and any further reader.
@@ -125,6 +129,7 @@ impl Scenario {
             victim: 0,
             peer: 0,
             began: Duration::ZERO,
+            outliers: RefCell::default(),
             target,
             mounts: Vec::new(),
             processes: vec![operator].into(),
@@ -244,12 +249,14 @@ impl Scenario {
         }
     }
 
-    /// Lets time pass, and records the leaders.
+    /// Lets time pass, and records the leaders and the outliers.
     pub(super) async fn wait(&self, span: Duration) {
         let end = true_time() + span;
         while true_time() < end {
             self.bed.world().sleep(POLL_INTERVAL).await;
             for (number, node) in self.bed.nodes() {
+                let condition = Some(node.condition()).filter(|it| it.fitness >= Fitness::Slow);
+                (self.outliers.borrow_mut()).extend(condition.map(|it| (number, it)));
                 for group in node.groups().iter().filter(|it| it.replica().is_leader()) {
                     let replica = group.replica();
                     (self.record).note_leader(replica.group(), replica.term(), number);

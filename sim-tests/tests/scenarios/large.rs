@@ -94,7 +94,7 @@ async fn scatter_leaders(bed: &Testbed) {
                 raft.trigger()
                     .transfer_leader(voters[drawn].0)
                     .await
-                    .unwrap();
+                    .expect("it runs");
             }
         }
     }
@@ -108,7 +108,7 @@ fn lose_nodes(bed: &Testbed) -> BTreeSet<usize> {
         .filter(|it| it.len() <= 4 && bed.can_spare(it));
     let lost = spare
         .max_by_key(|it| (it.len(), bed.world().random()))
-        .unwrap();
+        .expect("the empty set can be spared");
     for number in &lost {
         let machine = &bed.machines()[*number];
         match bed.world().random() % 3 {
