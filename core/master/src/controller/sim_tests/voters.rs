@@ -78,15 +78,18 @@ fn status_is_not_ok_before_every_voter_has_the_new_membership() {
 #[test]
 fn a_group_is_not_redundant_before_every_voter_knows_the_replacement_of_a_dead_one() {
     let (mut world, group) = (stable(1, 4), GroupId::MASTER);
-    world.set("dead_after", "600s");
+    world.set("dead_after", "30s");
     assert_eq!(world.settle(), Ok(()));
     let (leader, voters) = (world.groups[&group].leader, world.voters(group));
     let followers = Vec::from_iter(voters.iter().filter(|it| Some(**it) != leader));
     let (dead, follower) = (*followers[0], *followers[1]);
-    let mut members = world.groups[&group].members.keys().copied();
-    let heir = members.find(|it| !voters.contains(it)).unwrap();
     world.down.insert(world.created[&dead].1, u64::MAX);
-    world.run(20);
+    let heir = (0..400).find_map(|_| {
+        world.run(1);
+        let mut members = world.groups[&group].members.keys().copied();
+        members.find(|it| !voters.contains(it))
+    });
+    let heir = heir.expect("a node is free");
     // The world stands still, apart from its heartbeats.
     let under_replicated = |world: &mut World, missing| {
         let known = world.groups.get_mut(&group).unwrap();
