@@ -9,7 +9,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::links::Links;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::wire::NodeIdentity;
+use polyfs_net::wire::{NodeIdentity, RaftCall, VoteAsk};
 use polyfs_replication::failover::{Action, Failover, Input};
 use polyfs_schema::ids::ReplicaId;
 
@@ -31,15 +31,30 @@ pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, links: &Links<R>, peer: N
     }
 }
 
+/// Takes the news of a transfer from a call that `replica` is about to answer. A pre-vote that bears it becomes an ordinary one.
+pub(super) async fn watch_transfers<R: Runtime>(replica: &Replica<R>, call: RaftCall) -> RaftCall {
+    let is_admitted = || !replica.is_broken() && replica.fork_guard().admits_call(replica, &call);
+    match call {
+        RaftCall::Transfer { from, .. } if is_admitted() => on_transfer(replica, from),
+        RaftCall::PreVote(ask) if ask.transfer && is_admitted() => {
+            on_overdue_transfer(replica, ask.vote.leader_id.term.saturating_sub(1)).await;
+            let transfer = false;
+            return RaftCall::PreVote(VoteAsk { transfer, ..ask });
+        }
+        _ => {}
+    }
+    call
+}
+
 /// The leader of `vote` has begun a transfer, and serves nothing. Its target needs the end of the log, which may take seconds
 /// to cross lossy links. So once the transfer is overdue, the followers hold an election, which the target need not win.
-pub(super) fn on_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) {
+fn on_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) {
     let wait = replica.allowance().yield_time(replica.round_trip(), 0);
     spawn(replica, Cause::Transfer(wait), vote);
 }
 
 /// Another follower has found the transfer of `term` overdue. Its pre-vote comes next, so the lease ends before this returns.
-pub(super) async fn on_overdue_transfer<R: Runtime>(replica: &Replica<R>, term: u64) {
+async fn on_overdue_transfer<R: Runtime>(replica: &Replica<R>, term: u64) {
     let vote = replica.metrics().borrow_watched().vote;
     if vote.leader_id.term == term && awaits_transfer(replica, vote) {
         waive_lease(replica, vote).await;

@@ -483,6 +483,15 @@ impl<R: Runtime> Replica<R> {
         (end > 0 && !self.is_broken() && !self.is_held_back()).then_some(end)
     }
 
+    /// Transfers its leadership, unless it has begun to. The master and the node may choose different targets, which would
+    /// split the vote.
+    pub async fn transfer_leadership(&self, to: ReplicaId) {
+        if !self.leader_contact.has_transferred(self.term()) {
+            // It fails only if Raft has stopped.
+            let _ = self.raft().trigger().transfer_leader(to.0).await;
+        }
+    }
+
     /// Whether it is held back.
     #[must_use]
     pub fn is_held_back(&self) -> bool {
@@ -506,15 +515,9 @@ impl<R: Runtime> Replica<R> {
         }
     }
 
-    async fn handle(&self, mut call: RaftCall, payload: Bytes) -> Reply {
+    async fn handle(&self, call: RaftCall, payload: Bytes) -> Reply {
         if self.is_broken() || !self.fork_guard.admits_call(self, &call) {
             return Reply::Refused(Refused::Stopping);
-        }
-        if let RaftCall::PreVote(ask) = &mut call
-            && std::mem::take(&mut ask.transfer)
-        {
-            let term = ask.vote.leader_id.term.saturating_sub(1);
-            crate::failover::on_overdue_transfer(self, term).await;
         }
         if let RaftCall::ReadPages { key, pages } = call {
             let read = crate::repair::serve(&self.state, key, pages).await;
@@ -584,7 +587,6 @@ impl<R: Runtime> Replica<R> {
             }
             RaftCall::Transfer { to, .. } if ReplicaId(to).is_witness() => Err(Refused::NotYours),
             RaftCall::Transfer { from, to, last } => {
-                crate::failover::on_transfer(self, from);
                 let request = TransferLeaderRequest::new(from, to, last);
                 crate::transfer::handle(&raft, request).await
             }

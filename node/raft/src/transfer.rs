@@ -1,29 +1,16 @@
-//! Begins the transfer of a leadership, and handles its request. [`crate::failover`] takes over if it is overdue.
+//! Handles the request with which a leader transfers its leadership.
 
 use openraft::Raft;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{RaftReply, Refused, TransferRefusal};
-use polyfs_schema::ids::ReplicaId;
 
-use super::replica::Replica;
 use super::state::GroupState;
 use super::types::TypeConfig;
 
 /// How often the target waits an election timeout for the leader's last entries.
 const WAITS_MAX: u32 = 5;
-
-impl<R: Runtime> Replica<R> {
-    /// Transfers its leadership, unless it has begun to. The master and the node may choose different targets, which would
-    /// split the vote.
-    pub async fn transfer_leadership(&self, to: ReplicaId) {
-        if !self.leader_contact.has_transferred(self.term()) {
-            // It fails only if Raft has stopped.
-            let _ = self.raft().trigger().transfer_leader(to.0).await;
-        }
-    }
-}
 
 /// The target campaigns as soon as it has the whole log. On a slow or lossy link that may take longer than openraft waits.
 /// The other followers may be unable to elect a leader without the old one.
