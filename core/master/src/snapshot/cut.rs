@@ -1,8 +1,8 @@
 //! Takes the snapshots of a group of volumes: moves all their writable mounts to the next era at one instant.
 //!
 //! ```text
-//!  Flush ──▶ entries Begin ──▶ Hold ──▶ Resume ──▶ entry Commit
-//!    ▲─────────── a mount came, left or resumed early ──┘
+//!  Flush ──▶ entries Begin ──▶ HoldSlow ──▶ Hold ──▶ Resume ──▶ entry Commit
+//!    ▲──────────────── a mount came, left or resumed early ──┘
 //! ```
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,9 +24,9 @@ use super::catalog::SnapshotCatalog;
 pub const CUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Unacknowledged notices and unapplied entries are repeated after this long.
 const REPEAT: Duration = Duration::from_millis(250);
-/// A group ends its first stalled hold this early, so that a dying mount pauses other volumes for less than a second.
-const FIRST_GROUP_HOLD: Duration = Duration::from_millis(700);
-/// A group fails after so many stalled holds, because each pauses the writers of all its volumes.
+/// A group ends a stalled hold this early, so that a slow or dying mount pauses the others for less than a second.
+const GROUP_HOLD: Duration = Duration::from_millis(700);
+/// A group fails after so many stalled holds, so that its other volumes can go on alone.
 const GROUP_STALLS_MAX: u32 = 4;
 
 /// The sessions that may still change a group's volumes, each with its volume.
@@ -47,6 +47,8 @@ pub enum CutAction {
 enum Stage {
     Flush,
     Begin,
+    /// The mounts that have stalled a group hold first, so that the others do not pause for them again.
+    HoldSlow,
     Hold,
     Resume,
     Commit,
@@ -67,6 +69,8 @@ pub struct Cut {
     is_broken: bool,
     /// How many holds have stalled, and the mounts that stalled the last one.
     stalls: (u32, Writers),
+    /// The mounts that have stalled any hold of a group.
+    slow: SortedSet<SessionId>,
     started: Instant,
     stage_started: Instant,
     send_at: Instant,
@@ -85,6 +89,7 @@ impl Cut {
             acked: BTreeSet::new(),
             is_broken: false,
             stalls: (0, Writers::new()),
+            slow: SortedSet::new(),
             started: now,
             stage_started: now,
             send_at: now,
@@ -100,7 +105,8 @@ impl Cut {
     /// The sessions that have not acknowledged the current notice.
     fn awaited(&self) -> impl Iterator<Item = (SessionId, VolumeId)> {
         let members = self.members.iter().map(|(id, volume)| (*id, *volume));
-        members.filter(|(id, _)| !self.acked.contains(id))
+        let is_due = |id: &SessionId| self.stage != Stage::HoldSlow || self.slow.contains(id);
+        members.filter(move |(id, _)| is_due(id) && !self.acked.contains(id))
     }
 
     /// The sessions that hold it up.
@@ -183,9 +189,10 @@ impl Cut {
         writers: &Writers,
     ) -> Vec<CutAction> {
         let is_lost = |id: &VolumeEra| catalog.table(id.volume).attempt != Some(self.attempt);
-        let is_holding = matches!(self.stage, Stage::Hold | Stage::Resume);
-        let patience = match self.all.len() > 1 && self.stalls.0 == 0 {
-            true => FIRST_GROUP_HOLD,
+        let is_holding = matches!(self.stage, Stage::HoldSlow | Stage::Hold | Stage::Resume);
+        // In the other stages, no mount pauses for a late one, unless it is slow itself.
+        let patience = match self.all.len() > 1 && self.stage == Stage::Hold {
+            true => GROUP_HOLD,
             false => ERA_HOLD,
         };
         let has_stalled = is_holding && now.since(self.stage_started) >= patience;
@@ -194,7 +201,7 @@ impl Cut {
             Stage::Begin => {
                 (self.ids.values()).any(|id| catalog.table(id.volume).era != id.era && is_lost(id))
             }
-            Stage::Hold | Stage::Resume => {
+            Stage::HoldSlow | Stage::Hold | Stage::Resume => {
                 has_stalled
                     || self.is_broken
                     || self.ids.values().any(is_lost)
@@ -207,6 +214,9 @@ impl Cut {
         }
         if has_stalled {
             self.stalls = (self.stalls.0 + 1, self.awaited().collect());
+            if self.all.len() > 1 {
+                self.slow.extend(self.stalls.1.keys().copied());
+            }
         }
         // Another attempt may own this era, and only the owner may end its holds.
         let held = self.members.iter().filter(|_| self.stage != Stage::Begin);
@@ -235,7 +245,8 @@ impl Cut {
         };
         match self.stage {
             Stage::Flush => (all_acked || planted!("snapshot_skips_flush")).then_some(Stage::Begin),
-            Stage::Begin => self.ids.values().all(has_begun).then_some(Stage::Hold),
+            Stage::Begin => self.ids.values().all(has_begun).then_some(Stage::HoldSlow),
+            Stage::HoldSlow => all_acked.then_some(Stage::Hold),
             Stage::Hold => all_acked.then_some(Stage::Resume),
             Stage::Resume => all_acked.then_some(Stage::Commit),
             Stage::Commit => None,
@@ -243,15 +254,18 @@ impl Cut {
     }
 
     fn enter(&mut self, now: Instant, stage: Stage) {
+        // The slow mounts go on holding. Their responses to `Resume` show whether they held until the others did.
+        if stage != Stage::Hold {
+            self.acked.clear();
+        }
         (self.stage, self.stage_started, self.send_at) = (stage, now, now);
-        self.acked.clear();
         self.is_broken = false;
     }
 
     fn notice(&self, volume: VolumeId) -> Option<EraNotice> {
         match self.stage {
             Stage::Flush => Some(EraNotice::Flush(self.attempt)),
-            Stage::Hold => Some(EraNotice::Hold(self.ids[&volume].next())),
+            Stage::HoldSlow | Stage::Hold => Some(EraNotice::Hold(self.ids[&volume].next())),
             Stage::Resume => Some(EraNotice::Resume(self.ids[&volume].next())),
             Stage::Begin | Stage::Commit => None,
         }
@@ -272,7 +286,7 @@ impl Cut {
                 let all = all.to_vec();
                 [SnapshotEntry::CommitGroup { all, attempt }].into()
             }
-            (Stage::Flush | Stage::Hold | Stage::Resume, _) => Vec::new(),
+            (Stage::Flush | Stage::HoldSlow | Stage::Hold | Stage::Resume, _) => Vec::new(),
         }
     }
 }

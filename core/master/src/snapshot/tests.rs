@@ -156,13 +156,15 @@ fn a_session_that_opens_just_before_the_commit_restarts_the_whole_group() {
 
 #[test]
 fn a_mount_that_never_holds_fails_its_group_and_is_named() {
-    let (mut group, mut held_at, mut pauses) = (Group::new(), Instant(0), Vec::new());
+    let (mut group, mut held_at, mut pauses) = (Group::new(), None, Vec::new());
     let failure = group.run(|group, action| match action {
         CutAction::Notify(SessionId(3), EraNotice::Hold(_)) => false,
         CutAction::Notify(SessionId(2), notice) => {
             match notice {
-                EraNotice::Hold(_) => held_at = group.now,
-                EraNotice::Resume(_) => pauses.push(group.now.since(held_at).as_millis()),
+                EraNotice::Hold(_) => held_at = Some(group.now),
+                EraNotice::Resume(_) => {
+                    pauses.extend(held_at.take().map(|it| group.now.since(it).as_millis()));
+                }
                 EraNotice::Flush(_) => {}
             }
             true
@@ -170,6 +172,33 @@ fn a_mount_that_never_holds_fails_its_group_and_is_named() {
         CutAction::Notify(..) | CutAction::Propose(_) | CutAction::Done(_) => true,
     });
     assert_eq!(failure.unwrap_err().volumes, [VolumeId(3)]);
-    assert_eq!(pauses, [700, 2000, 2000, 2000]);
+    assert_eq!(pauses, [700]);
     assert_eq!(group.catalog.snapshots().count(), 0);
+}
+
+#[test]
+fn a_slow_mount_holds_first_and_pauses_the_others_once() {
+    let (mut asked_at, mut held_at, mut pauses) = (None, None, Vec::new());
+    let taken = Group::new().run(|group, action| {
+        let CutAction::Notify(SessionId(session), notice) = action else {
+            return true;
+        };
+        match (session, notice) {
+            (3, EraNotice::Hold(_)) => {
+                return group
+                    .now
+                    .since(*asked_at.get_or_insert(group.now))
+                    .as_secs()
+                    >= 1;
+            }
+            (3, _) => asked_at = None,
+            (_, EraNotice::Hold(_)) => held_at = Some(group.now),
+            (_, EraNotice::Resume(_)) => {
+                pauses.extend(held_at.take().map(|it| group.now.since(it).as_millis()));
+            }
+            (_, EraNotice::Flush(_)) => {}
+        }
+        true
+    });
+    assert_eq!((taken.unwrap().len(), pauses), (2, [700, 10].into()));
 }
