@@ -408,6 +408,7 @@ impl MasterState {
     }
 
     fn end_session(&mut self, session: SessionId) -> Reply {
+        occupancy::record_last_use(self, session);
         self.will_change(RecordId::Session(session));
         let Some(session) = self.sessions.get_mut(&session) else {
             return Reply::NotFound;
@@ -620,17 +621,14 @@ impl MasterState {
             .chain(pools.map(|(id, v)| Piece::Pool(*id, v.clone())))
             .chain(claims.map(|(id, v)| Piece::Claim(*id, v.clone())))
             .chain(declarations.map(|(id, v)| Piece::Declaration(*id, v.clone())))
+            .chain((self.catalog.last_uses.iter()).map(|(id, at)| Piece::LastUse(*id, *at)))
             .chain(sessions)
             .chain(self.patient.iter().map(|id| Piece::Patient(*id)))
             .chain(occupants.map(|(id, v)| Piece::Occupant(*id, v.clone())))
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
-            .chain(
-                self.mirrors
-                    .iter()
-                    .map(|(k, v)| Piece::Mirror(k.clone(), v.clone())),
-            )
+            .chain((self.mirrors.iter()).map(|(k, v)| Piece::Mirror(k.clone(), v.clone())))
             .chain(dead)
             .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
             .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
@@ -677,6 +675,7 @@ impl MasterState {
                 Piece::Backup(key, value) => state.catalog.backups.insert(key, value),
                 Piece::Claim(id, value) => _ = state.catalog.claims.insert(id, value),
                 Piece::Declaration(id, value) => _ = state.catalog.declarations.insert(id, value),
+                Piece::LastUse(id, at) => _ = state.catalog.last_uses.insert(id, at),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

@@ -52,6 +52,12 @@ impl Level {
     pub const SNAPSHOT_GROUPS: Self = Self(11);
     /// Agents report their hosts' local volumes.
     pub const LOCAL_VOLUMES: Self = Self(11);
+    /// The master records when each volume was last in use.
+    pub const LAST_USES: Self = Self(11);
+    /// A replaced volume that returns to its name gets the name's tokens and options back.
+    pub const UNDONE_REPLACEMENTS: Self = Self(11);
+    /// A node that the operator has started reports its command line.
+    pub const START_COMMANDS: Self = Self(11);
     /// A metadata region's leader may reply once all voters have the entry in memory.
     pub const EARLY_REPLIES: Self = Self(11);
 }

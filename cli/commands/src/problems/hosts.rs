@@ -69,7 +69,7 @@ fn describe(host: &HostReport, problem: &HostProblem) -> Option<Finding> {
             Remedy::Fixed(format!("Fix the cause; the agent keeps retrying. On {name}, this shows its log:"), agent_log(&host.installation)),
         ).detail(check),
         HostProblem::StaleSecret => stale_secret(host),
-        HostProblem::ServiceVolume { .. } | HostProblem::LocalVolume(_) | HostProblem::RoleLabel { .. } => return None,
+        HostProblem::ServiceVolume { .. } | HostProblem::LocalVolume(_) | HostProblem::RoleLabel { .. } | HostProblem::StartCommand { .. } => return None,
     })
 }
 

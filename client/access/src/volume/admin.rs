@@ -237,6 +237,22 @@ pub async fn writers<R: Runtime>(
     }
 }
 
+/// When the last mount of each volume ended. Below feature level 11, that is unknown.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn last_uses<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, polyfs_schema::time::Timestamp>, VolumeError> {
+    if access.links().gate().level() < Some(VolumeRequest::LastUses.level()) {
+        return Ok(BTreeMap::new());
+    }
+    match request(access, VolumeRequest::LastUses).await {
+        Ok(VolumeReply::LastUses(all)) => Ok(all),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
 /// A volume's settings after these choices, if they change anything.
 async fn changed_settings<R: Runtime>(
     access: &Access<R>,

@@ -21,8 +21,8 @@ pub mod succession;
 use std::time::Duration;
 
 pub use admin::{
-    change_settings, configure, create, create_with, find, find_retained, list, remove, rename,
-    restore, set_quota, settings, writers,
+    change_settings, configure, create, create_with, find, find_retained, last_uses, list, remove,
+    rename, restore, set_quota, settings, writers,
 };
 
 /// The time between a node's usage reports.

@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
@@ -15,7 +16,7 @@ use polyfs_schema::volume::{
 
 use super::{MasterState, Volume, occupancy, pools, successors};
 use crate::entry::Reply;
-use crate::volume::{Catalog, original_name, replaced_name};
+use crate::volume::{original_name, replaced_name};
 
 pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
     let changed = match entry {
@@ -227,20 +228,42 @@ fn replace(
             ..previous
         },
     );
-    transfer_options(&mut state.catalog, old, new);
-    for token in state
-        .tokens
-        .values_mut()
-        .filter(|it| it.rights.volume == old)
-    {
-        token.rights.volume = new;
-    }
+    transfer_options(state, old, new);
     state.record_admin_event(&action);
     Ok(new)
 }
 
+/// Completes the undoing of a replacement, if the volume `id` has just returned from the name `aside` to its own, and its
+/// replacement is removed. Only a replacement gives such a name, so the options pass back once.
+pub(super) fn undo_replacement(state: &mut MasterState, id: VolumeId, aside: &str) -> Option<()> {
+    let returned = state
+        .catalog
+        .get(id)
+        .filter(|it| it.phase == Phase::Ready)?;
+    let name = &returned.name;
+    if state.level < Level::UNDONE_REPLACEMENTS
+        || (aside != original_name(name, id) && aside != replaced_name(name, id))
+    {
+        return None;
+    }
+    let first = |id| state.catalog.clones().get(&id).and_then(|it| it.restores);
+    let related = state.catalog.iter().filter(|(other, it)| {
+        it.name == *name && *other != id && first(*other) == first(id).or(Some(id))
+    });
+    let removed = related.filter_map(|(other, it)| Some((it.phase.purge_at()?, other)));
+    let (_, replacement) = removed.max()?;
+    transfer_options(state, replacement, id);
+    Some(())
+}
+
 /// Gives `new` what belongs to the name that it takes from `old`.
-fn transfer_options(catalog: &mut Catalog, old: VolumeId, new: VolumeId) {
+fn transfer_options(state: &mut MasterState, old: VolumeId, new: VolumeId) {
+    for token in state.tokens.values_mut() {
+        if token.rights.volume == old {
+            token.rights.volume = new;
+        }
+    }
+    let catalog = &mut state.catalog;
     catalog.configure(new, catalog.settings(old));
     let schedule = catalog.set_schedule(old, Schedule::default());
     catalog.set_schedule(new, schedule);
@@ -437,6 +460,56 @@ mod tests {
                 .map(|(name, it)| (name.as_str(), it.id)),
         );
         assert_eq!(names, [("default", new), ("default.before-copy-1", old)]);
+    }
+
+    #[test]
+    fn a_replaced_volume_gets_the_tokens_and_the_schedule_back_only_with_its_name() {
+        let (state, key) = (&mut bootstrapped(), PublicKey([1; 32]));
+        let change = |state: &mut MasterState, id, change| {
+            let revision = state.catalog.get(id).unwrap().revision;
+            let entry = VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            };
+            let reply = state.apply(Entry::Volume(entry));
+            assert!(matches!(reply, Reply::VolumeChanged(Ok(_))), "{reply:?}");
+        };
+        let origin = snapshot(state, FIRST);
+        let old = start(state, "db", origin, None).unwrap();
+        run(state, CloneEntry::Copied(old, None)).unwrap();
+        let schedule = Schedule([(polyfs_schema::schedule::Interval(3600), 2)].into());
+        change(state, old, VolumeChange::Schedule(schedule));
+        let token = NewToken {
+            key,
+            issuer: key,
+            volume: "db".into(),
+            read_only: false,
+        };
+        let at = Timestamp::default();
+        state.apply(Entry::Token(TokenEntry::Create { token, at }));
+        let origin = snapshot(state, old);
+        let new = start(state, "copy", origin, Some(old)).unwrap();
+        run(state, CloneEntry::Copied(new, None)).unwrap();
+        let revision = state.catalog.get(old).unwrap().revision;
+        run(state, CloneEntry::Replace { old, revision, new }).unwrap();
+        for id in [old, new] {
+            change(state, id, VolumeChange::Remove);
+        }
+        for (level, names, holder) in [
+            (Level::BASE, &["db"][..], new),
+            (state.level, &["other", "db"], new),
+            (state.level, &["db"], old),
+            (state.level, &["db", "db", "other", "db"], old),
+        ] {
+            let state = &mut state.clone();
+            state.level = level;
+            for name in names {
+                change(state, old, VolumeChange::Restore((*name).into()));
+            }
+            assert_eq!(state.tokens[&key].rights.volume, holder, "{names:?}");
+            assert!(state.catalog.schedules().keys().eq([&holder]), "{names:?}");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
+use polyfs_schema::snapshot::Holder;
 use polyfs_schema::time::Instant;
 
 use super::courtesy::PATIENT_RETENTION;
@@ -43,6 +44,22 @@ pub fn writers(state: &MasterState, volume: VolumeId) -> impl Iterator<Item = Se
 pub fn ended(state: &MasterState) -> impl Iterator<Item = (SessionId, &Occupant)> {
     let all = state.occupants.iter().map(|(id, it)| (*id, it));
     all.filter(|(id, _)| state.sessions.get(id).is_none_or(|it| it.ended))
+}
+
+/// Runs before a session ends. That of a snapshot is no use of its volume, or every backup would be one.
+pub(super) fn record_last_use(state: &mut MasterState, session: SessionId) {
+    if let Some(at) = state.applying_at
+        && let Some(open) = state.sessions.get(&session).filter(|it| !it.ended)
+        && state.level >= Level::LAST_USES
+        && state.catalog.get(open.volume).is_some()
+        && (!open.read_only
+            || state
+                .snapshots
+                .pinned_by(Holder::Session(session))
+                .is_empty())
+    {
+        state.catalog.last_uses.insert(open.volume, at);
+    }
 }
 
 /// Applies `Entry::SetOccupant`.
@@ -192,6 +209,31 @@ mod tests {
             }
             assert!(matches!(released.apply(entry), Reply::VolumeChanged(Ok(_))));
         }
+    }
+
+    #[test]
+    fn the_last_use_is_the_first_end_of_the_last_session_and_goes_with_the_volume() {
+        let state = &mut bootstrapped();
+        let db = create(state, "db");
+        let mut last_use = |level, seconds| {
+            let session = mount(state, "a");
+            state.level = level;
+            for seconds in [seconds, seconds + 1] {
+                let at = polyfs_schema::time::Timestamp { seconds, nanos: 0 };
+                state.apply_all(at, [Entry::EndSession { session }].into());
+            }
+            state.level = Level::LAST_USES;
+            state.apply(Entry::SetOccupant(session, None));
+            end(state, session);
+            state.catalog.last_uses().get(&db).map(|it| it.seconds)
+        };
+        assert_eq!(last_use(Level::BASE, 10), None);
+        assert_eq!(last_use(Level::LAST_USES, 20), Some(20));
+        assert_eq!(last_use(Level::LAST_USES, 30), Some(30));
+        for step in [VolumeChange::Purge, VolumeChange::Forget] {
+            state.apply(Entry::Volume(change(state, db, step)));
+        }
+        assert!(state.catalog.last_uses().is_empty());
     }
 
     #[test]

@@ -8,7 +8,8 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::volume::{Phase, VolumeEntry};
 
 use super::{
-    MasterState, TABLE_MAX, TEXT_BYTES_MAX, Volume, occupancy, pools, renames, retention, writers,
+    MasterState, TABLE_MAX, TEXT_BYTES_MAX, Volume, clones, occupancy, pools, renames, retention,
+    writers,
 };
 use crate::entry::Reply;
 
@@ -26,6 +27,7 @@ impl MasterState {
         };
         let changed = changed_by(&entry);
         let label = changed.and_then(|id| Some(self.catalog.get(id)?.label(id)));
+        let old_name = changed.and_then(|id| Some(self.catalog.get(id)?.name.clone()));
         let is_in_use = changed.is_some_and(|id| occupancy::is_in_use(self, id));
         let now = self.applying_at.unwrap_or_default();
         let result = self
@@ -48,6 +50,9 @@ impl MasterState {
                         },
                     );
                 }
+            }
+            if let Some(old_name) = old_name.filter(|it| *it != record.name) {
+                clones::undo_replacement(self, id, &old_name);
             }
             if let Some(label) = label {
                 renames::move_mirrors(self, id, &label, previous_name.is_some());

@@ -81,6 +81,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Tags(id, _) => (0x5a, id.0.to_be_bytes().to_vec()),
         Piece::Claim(id, _) => (0x5c, id.0.to_be_bytes().to_vec()),
         Piece::Declaration(id, _) => (0x5d, id.0.to_be_bytes().to_vec()),
+        Piece::LastUse(id, _) => (0x60, id.0.to_be_bytes().to_vec()),
         Piece::WriteLosses(id, _) => (0x5e, id.0.to_be_bytes().to_vec()),
         Piece::CopyOnly(id) => (0x5f, id.0.to_be_bytes().to_vec()),
         Piece::Witness(id) => (0x6b, id.0.to_be_bytes().to_vec()),

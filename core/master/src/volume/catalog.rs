@@ -81,6 +81,8 @@ pub struct Catalog {
     writer_epochs: SortedMap<VolumeId, WriterEpoch>,
     pub(crate) claims: SortedMap<VolumeId, Claim>,
     pub(crate) declarations: SortedMap<VolumeId, Declaration>,
+    /// When the last mount of each volume ended.
+    pub(crate) last_uses: BTreeMap<VolumeId, Timestamp>,
     pub(crate) backups: BackupTable,
     pub(crate) snapshot_limits: SortedMap<VolumeId, SnapshotLimit>,
     pub(crate) pools: BTreeMap<VolumeId, PoolRecord>,
@@ -98,6 +100,7 @@ impl Default for Catalog {
             writer_epochs: SortedMap::new(),
             claims: SortedMap::new(),
             declarations: SortedMap::new(),
+            last_uses: BTreeMap::new(),
             backups: BackupTable::default(),
             snapshot_limits: SortedMap::new(),
             pools: BTreeMap::new(),
@@ -280,6 +283,12 @@ impl Catalog {
     #[must_use]
     pub fn last_backups(&self, now: Timestamp) -> Vec<BackupInfo> {
         self.backups.list(&self.records, now)
+    }
+
+    /// When the last mount of each volume ended, if one has.
+    #[must_use]
+    pub const fn last_uses(&self) -> &BTreeMap<VolumeId, Timestamp> {
+        &self.last_uses
     }
 
     /// A volume's settings.
@@ -517,6 +526,7 @@ impl Catalog {
         if forgets {
             self.claims.remove(&id);
             self.declarations.remove(&id);
+            self.last_uses.remove(&id);
             self.clones.remove(&id);
             self.copies.remove(&id);
             self.writer_epochs.remove(&id);

@@ -206,6 +206,8 @@ pub enum Piece {
     Webhook(crate::webhook::Webhook),
     /// A witness. Level 11.
     Witness(NodeId),
+    /// When the last mount of a volume ended. Level 11.
+    LastUse(VolumeId, crate::time::Timestamp),
 }
 
 impl Group {

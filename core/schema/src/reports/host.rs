@@ -101,6 +101,15 @@ pub enum HostProblem {
         /// The label's value, which may be invalid.
         role: String,
     },
+    /// No fault: how the operator has started a native node, for the advice when it is down. Level 11.
+    StartCommand {
+        /// The working directory.
+        dir: String,
+        /// The environment variables that stand for flags, with their values.
+        variables: Vec<(String, String)>,
+        /// The words after `polyfs`.
+        arguments: Vec<String>,
+    },
 }
 
 impl HostProblem {
@@ -116,6 +125,7 @@ impl HostProblem {
             Self::FailingCheck { .. } => Level::FAILING_CHECKS,
             Self::LocalVolume(_) => Level::LOCAL_VOLUMES,
             Self::RoleLabel { .. } => Level::WITNESSES,
+            Self::StartCommand { .. } => Level::START_COMMANDS,
         }
     }
 }

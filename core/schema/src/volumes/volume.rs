@@ -279,6 +279,8 @@ pub enum VolumeRequest {
     Release(VolumeId, ReleaseScope),
     /// The space that background work may take in a volume. Level 11.
     SpareSpace(VolumeId),
+    /// When the last mount of each volume ended. Level 11.
+    LastUses,
 }
 
 /// The absent mounts that a [`VolumeRequest::Release`] covers.
@@ -299,6 +301,9 @@ impl VolumeRequest {
         }
         if matches!(self, Self::SpareSpace(_)) {
             return Level::SPARE_SPACE;
+        }
+        if matches!(self, Self::LastUses) {
+            return Level::LAST_USES;
         }
         Level::BASE
     }
@@ -362,6 +367,8 @@ pub enum VolumeReply {
         /// The bytes that a quorum of the volume's replicas can still take. Writes succeed up to this.
         writable_bytes: u64,
     },
+    /// The volumes of which a mount has ended, and when. Level 11.
+    LastUses(BTreeMap<VolumeId, Timestamp>),
 }
 
 /// A volume as an operator sees it.

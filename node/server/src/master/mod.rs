@@ -497,7 +497,8 @@ impl<R: Runtime> Master<R> {
 
     /// Ends a session: in group 0 first, then in every region.
     async fn end(self: &Arc<Self>, session: SessionId) -> Option<()> {
-        self.leader.propose(Entry::EndSession { session }).await?;
+        let entries = [Entry::EndSession { session }];
+        self.leader.propose_dated(&entries).await?;
         self.leader.stop_renewing(session);
         self.ends.notify();
         Some(())

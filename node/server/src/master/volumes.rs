@@ -163,6 +163,9 @@ async fn execute<R: Runtime>(
         }
         VolumeRequest::Pools => Some(VolumeReply::Pools(master.state()?.pool_list())),
         VolumeRequest::Writers => with_view(master, |view, state, _| view.writers(state)),
+        VolumeRequest::LastUses => Some(VolumeReply::LastUses(
+            master.state()?.catalog.last_uses().clone(),
+        )),
         VolumeRequest::Backups(entry) => {
             let is_accepted = match entry {
                 Some(entry) => master.propose(Entry::Backup(entry)).await? == Reply::Done,
