@@ -195,7 +195,8 @@ async function nodeKilled(first) {
   await shows("Problems", /^node store-1 \(n1\) at/, "new mounts and commands fail");
   assert.match(await page.locator(".zone li", { hasText: "store-1" }).innerText(), /unreachable[^]*MiB of 2 GiB[^]*last known fill/);
   await inspect("node-killed", { audit: true });
-  assert.equal(await problem("node_unreachable").getByRole("button").count(), 0, "a command with a placeholder can be copied");
+  await problem("node_unreachable").getByRole("button", { name: "Copy" }).click();
+  assert.match(await page.evaluate(() => String(getSelection())), /^cd .* polyfs node .*--data=data-1/);
   await problem("waypoint_unreachable").getByRole("button", { name: "Copy" }).click();
   assert.equal(await page.evaluate(() => String(getSelection())), `polyfs waypoint --listen ${address(1)}:7790`);
 }
@@ -208,6 +209,7 @@ async function quorumLost() {
   await page.getByText("2 of 4 nodes reachable").waitFor();
   await shows("Problems", /quorum/, /polyfs recover/);
   await agree(viewOf(2), "master_unreachable", "recovery_hint");
+  assert.equal(await problem("recovery_hint").getByRole("button").count(), 0, "a command with a placeholder can be copied");
   assert.equal((await attempt("status", "--check", `--node=${address(2)}`)).code, 2);
   assert.equal((await get(2, "healthz")).status, 200);
   await inspect("quorum-lost");

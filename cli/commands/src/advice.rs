@@ -3,9 +3,10 @@
 //! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
 
 #[cfg(test)]
-mod command_tests;
+pub(crate) mod command_tests;
 mod kubernetes;
 mod native;
+pub(crate) mod site;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use polyfs_schema::volume::VolumeError;
 use polyfs_supervisor::local_host::LocalHost;
 
 pub(crate) use self::native::Launcher;
+pub(crate) use self::site::Site;
 
 /// What fixes a problem. A `&'static str` is the first sentence of the advice, which holds for every installation.
 #[derive(Clone, Debug)]
@@ -66,6 +68,8 @@ pub(crate) struct Job {
     label: String,
     /// As it is named on the host.
     target: String,
+    /// Whether the target has nothing worth tracking for any volume, as when it was mistyped.
+    pub(crate) is_target_unused: bool,
 }
 
 impl Job {
@@ -74,8 +78,12 @@ impl Job {
         Self {
             host: host.into(),
             volume: shell_word(volume, "VOLUME").into(),
-            label: quoted(label),
-            target: quoted(path.filter(|it| it.starts_with('/')).unwrap_or(label)),
+            label: argument(label, "TARGET"),
+            target: argument(
+                path.filter(|it| it.starts_with('/')).unwrap_or(label),
+                "TARGET",
+            ),
+            is_target_unused: false,
         }
     }
 
@@ -99,8 +107,14 @@ impl Job {
             label,
             ..
         } = self;
+        let forget = match self.is_target_unused {
+            true => format!("`polyfs backup forget {label}` drops a mistyped target"),
+            false => format!(
+                "`polyfs backup forget {volume} {label}` drops backups that are no longer made"
+            ),
+        };
         format!(
-            "Check the target, and any schedule's log on {host}{log}. `polyfs backup forget {volume} {label}` drops backups that are no longer made. To try one there now:"
+            "Check the target, and any schedule's log on {host}{log}. {forget}. To try one there now:"
         )
     }
 
@@ -127,8 +141,19 @@ pub(crate) const FIX_RELAYED_LINK: (&str, &str) = (
     "polyfs status --json",
 );
 /// The beginnings of the commands that connect to a cluster.
-const CLUSTER_COMMANDS: &str =
-    "backup ,events,fsck,mount ,node drain ,node remove ,scrub,secure,settings ,status,volume ";
+const CLUSTER_COMMANDS: &str = "backup create ,backup forget ,events,fsck,mirror ,mount ,node drain ,node release ,node remove ,scrub,secure,settings ,status,volume ";
+
+fn connects(words: &str) -> bool {
+    CLUSTER_COMMANDS.split(',').any(|it| words.starts_with(it))
+}
+
+/// `text` as one word of a command, or the placeholder if [`Advisor::complete`] would split the command inside it.
+fn argument(text: &str, placeholder: &str) -> String {
+    match text.contains('`') || text.contains(" && ") {
+        true => placeholder.into(),
+        false => quoted(text),
+    }
+}
 
 /// `text` if it is safe to paste into a shell, else the placeholder.
 pub(crate) fn shell_word<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
@@ -320,10 +345,7 @@ impl Remedy {
                 &format!("{polyfs} docker stop"),
             ),
             Self::ReadLogs(advice) => (advice, &log),
-            Self::MakeWitness => (
-                LARGER_DISK,
-                "docker node update --label-add polyfs.role=witness HOST",
-            ),
+            Self::MakeWitness => (LARGER_DISK, &label_witness("HOST")),
             Self::SetZone(lead) => (
                 &format!(
                     "{lead} On each host, put polyfs.zone=NAME into the labels in /etc/docker/daemon.json, and reload the engine:"
@@ -373,6 +395,10 @@ fn rescue_files(polyfs: &str, volume: &str) -> Fix {
         ),
         format!("{polyfs} mount MOUNTPOINT --volume {volume} --stale --daemon"),
     )
+}
+
+fn label_witness(host: &str) -> String {
+    format!("docker node update --label-add polyfs.role=witness {host}")
 }
 
 fn add_host(lead: &str, service: Option<&str>) -> Fix {
@@ -463,6 +489,10 @@ pub(crate) struct Advisor {
     pub(crate) launcher: Launcher,
     /// The value of `--waypoint`, if it is known.
     pub(crate) waypoints: String,
+    /// Whether this machine's commands find the cluster in the units' settings.
+    pub(crate) is_configured: bool,
+    /// The flag by which this process got its secret, after a space, or nothing.
+    pub(crate) secret_flag: &'static str,
 }
 
 impl Advisor {
@@ -471,6 +501,8 @@ impl Advisor {
         let Some(host) = LocalHost::detect() else {
             return Self {
                 launcher: Launcher::local(),
+                is_configured: Launcher::local() == Launcher::Units,
+                secret_flag: crate::credentials::typed_flag(),
                 ..Self::default()
             };
         };
@@ -484,40 +516,78 @@ impl Advisor {
         }
     }
 
-    /// `site` is the installation that the remedy acts on, if it concerns one host.
-    pub(crate) fn fix(&self, remedy: &Remedy, site: Option<&Installation>) -> Fix {
-        let usual = match remedy.is_local() {
-            true => &self.local,
-            false => &self.nodes,
+    pub(crate) fn with_waypoints(mut self, waypoints: &[String]) -> Self {
+        self.waypoints = waypoints.join(",");
+        self
+    }
+
+    /// `site` is the host that the remedy acts on, if it concerns one.
+    pub(crate) fn fix(&self, remedy: &Remedy, site: Option<&Site>) -> Fix {
+        let installation = match (site, remedy.is_local()) {
+            (Some(site), _) => &site.installation,
+            (None, true) => &self.local,
+            (None, false) => &self.nodes,
         };
-        let installation = site.unwrap_or(usual);
-        let (advice, command) = remedy.fix(installation, self.launcher);
-        let waypoints = quoted(
-            Some(&*self.waypoints)
-                .filter(|it| !it.is_empty())
-                .unwrap_or("WAYPOINT"),
-        );
-        // The other installations know their waypoints.
-        let needs_flag = |words: &str| {
-            (installation, self.launcher) == (&Installation::Native, Launcher::Operator)
-                && !self.waypoints.is_empty()
-                && CLUSTER_COMMANDS.split(',').any(|it| words.starts_with(it))
+        let (advice, mut command) = match site {
+            Some(site) => site.fix(remedy, self.launcher),
+            None => remedy.fix(installation, self.launcher),
         };
-        let command = command.replace("--waypoint WAYPOINT", &format!("--waypoint {waypoints}"));
-        let steps = command
-            .split(" && ")
-            .map(|step| match step.strip_prefix("polyfs ") {
-                Some(rest) if needs_flag(rest) => format!("{step} --waypoint {waypoints}"),
-                Some(rest) => format!("{} {rest}", polyfs_command(installation)),
-                None => step.to_owned(),
-            });
-        (advice, steps.collect::<Vec<_>>().join(" && "))
+        if !self.waypoints.is_empty() {
+            let flag = format!("--waypoint {}", quoted(&self.waypoints));
+            command = command.replace("--waypoint WAYPOINT", &flag);
+        }
+        let command = self.complete_for(installation, &command);
+        (self.complete_quoted(&advice), command)
+    }
+
+    /// Makes each call of `polyfs` in a command reach the cluster from this machine.
+    pub(crate) fn complete(&self, command: &str) -> String {
+        self.complete_for(&self.local, command)
+    }
+
+    /// The same for the commands between backticks that connect to the cluster. The others run on some particular host.
+    pub(crate) fn complete_quoted(&self, text: &str) -> String {
+        let parts = text.split('`').enumerate().map(|(index, part)| {
+            match index % 2 == 1 && part.strip_prefix("polyfs ").is_some_and(connects) {
+                true => self.complete(part),
+                false => part.to_owned(),
+            }
+        });
+        Vec::from_iter(parts).join("`")
+    }
+
+    fn complete_for(&self, installation: &Installation, command: &str) -> String {
+        let complete = |step: &str| match (step.strip_prefix("polyfs "), installation) {
+            (Some(words), Installation::Native) => format!("{step}{}", self.flags(words)),
+            // The other installations know their waypoints and their secret.
+            (Some(words), _) => format!("{} {words}", polyfs_command(installation)),
+            (None, _) => step.to_owned(),
+        };
+        Vec::from_iter(command.split(" && ").map(complete)).join(" && ")
+    }
+
+    /// The flags that a native command with these words lacks, each after a space.
+    fn flags(&self, words: &str) -> String {
+        let mut flags = String::new();
+        if self.is_configured || words.ends_with("...") {
+            return flags;
+        }
+        if connects(words) && !self.waypoints.is_empty() {
+            flags += &format!(" --waypoint {}", quoted(&self.waypoints));
+        }
+        // `secure` follows the creation of a secret.
+        let is_outdated = words == "secure" && self.secret_flag == " --no-secret";
+        if (connects(words) || words.starts_with("waypoint ")) && !is_outdated {
+            flags += self.secret_flag;
+        }
+        flags
     }
 
     /// The fix as one line, unless the operator starts the processes, as the messages assume.
     pub(crate) fn hint(&self, remedy: &Remedy) -> Option<String> {
         let (advice, command) = self.fix(remedy, None);
-        let is_new = command != self.launcher.fix(remedy).1
+        let usual = self.complete_for(&Installation::Native, &self.launcher.fix(remedy).1);
+        let is_new = command != usual
             || (self.launcher == Launcher::Units && command.starts_with("systemctl"));
         is_new.then(|| format!("{advice} `{command}`"))
     }

@@ -5,17 +5,45 @@ pub(crate) mod disk_key;
 
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::sync::OnceLock;
 
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::security_options::CredentialOptions;
 use polyfs_command_line::{Command, Invocation, Node};
 use polyfs_mount::{goes_to_background, kept_secret, worker};
 use polyfs_runtime_tokio::Credentials;
+use polyfs_schema::escape::quoted;
 
+use crate::advice::site::names_pipe;
 use crate::machine::listen::Server;
+
+static TYPED_FLAG: OnceLock<String> = OnceLock::new();
+
+/// The flag that gives another command this process's secret, after a space. It is empty if the environment does that.
+pub(crate) fn typed_flag() -> &'static str {
+    TYPED_FLAG.get().map_or("", String::as_str)
+}
+
+fn flag_of(options: &CredentialOptions) -> Option<String> {
+    let Some(path) = &options.secret_file else {
+        let is_typed = options.no_secret && std::env::var_os("POLYFS_NO_SECRET").is_none();
+        return is_typed.then(|| " --no-secret".into());
+    };
+    if std::env::var_os("POLYFS_SECRET_FILE").is_some_and(|it| it == path.as_os_str()) {
+        return None;
+    }
+    let path = std::path::absolute(path).ok()?;
+    let path = path.to_str().filter(|it| !names_pipe(it));
+    Some(format!(
+        " --secret-file {}",
+        path.map_or("FILE".into(), quoted)
+    ))
+}
 
 /// Makes all connections of this process use the given credentials.
 pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
     let options = &invocation.credentials;
+    TYPED_FLAG.get_or_init(|| flag_of(options).unwrap_or_default());
     let credentials = match (
         &invocation.command,
         &options.secret_file,

@@ -84,8 +84,10 @@ fn to_text(facts: &Facts, found: &[Finding]) -> String {
     let mut text = String::new();
     for finding in found {
         let (severity, check) = (finding.severity.name(), finding.check.name());
-        text += &format!("{severity:<8} {check:<13} {}\n", escaped(&finding.message));
-        if let Some(problem) = finding.problem(&facts.hosts.advisor) {
+        let problem = finding.problem(&facts.hosts.advisor);
+        let message = problem.as_ref().map_or(&finding.message, |it| &it.message);
+        text += &format!("{severity:<8} {check:<13} {}\n", escaped(message));
+        if let Some(problem) = problem {
             let (fix, command) = (escaped(&problem.fix), escaped(&problem.command));
             text += &format!("{:>22} {fix}\n{:>22} {command}\n", "fix:", "$");
         }

@@ -135,7 +135,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
     http.attach(std::slice::from_ref(&running), &waypoints);
     crate::machine::tags::report(&*running, &options.data);
     let tasks = [
-        hosts::report(&*running),
+        hosts::report(&*running, crate::advice::site::own_start_command()),
         webhook::notifier::start(&*running, &waypoints),
     ];
     signals::announce("ready", &running.handle().address())?;

@@ -14,12 +14,11 @@ mod volumes;
 use std::fmt;
 
 use polyfs_schema::escape::escaped;
-use polyfs_schema::host::Installation;
 use polyfs_schema::ids::NodeId;
 use serde::{Serialize, Serializer};
 
 use self::code::Check;
-use crate::advice::{Advisor, Remedy, is_runnable};
+use crate::advice::{Advisor, Remedy, Site, is_runnable};
 use crate::status::facts::Facts;
 
 /// The results of all checks of the cluster, including those that passed.
@@ -97,15 +96,15 @@ pub(crate) struct Finding {
     /// The code and the remedy, unless the check passed or was skipped.
     fault: Option<(&'static str, Remedy)>,
     subject: Subject,
-    /// The installation that the remedy acts on, if it concerns one host.
-    site: Option<Installation>,
+    /// The host that the remedy acts on, if it concerns one.
+    site: Option<Site>,
     released: Option<String>,
     is_past: bool,
 }
 
 impl Finding {
-    pub(crate) fn on(mut self, site: Option<&Installation>) -> Self {
-        self.site = site.cloned();
+    pub(crate) fn on(mut self, site: Option<Site>) -> Self {
+        self.site = site;
         self
     }
 
@@ -142,7 +141,7 @@ impl Finding {
             code,
             severity: self.severity,
             subject: self.subject.clone(),
-            message: self.message.clone(),
+            message: advisor.complete_quoted(&self.message),
             released: self.released.as_ref().unwrap_or(&self.message).clone(),
             is_past: self.is_past,
             runnable: is_runnable(&command),

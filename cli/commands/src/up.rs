@@ -66,7 +66,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     }
     http.attach(&nodes, &[]);
     let tasks = Vec::from_iter(
-        (nodes.iter()).flat_map(|it| [hosts::report(&**it), notifier::start(&**it, &[])]),
+        (nodes.iter()).flat_map(|it| [hosts::report(&**it, None), notifier::start(&**it, &[])]),
     );
     let first = nodes.first_mut().context("there is at least one node")?;
     let access = first.handle().access();

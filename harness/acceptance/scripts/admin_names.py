@@ -108,14 +108,17 @@ def main() -> None:
     until("a stopped node is noticed", lambda: column("state")[3:] == ["silent"])
     settings.rename("/etc/aside")
     advice = run(f"doctor {CLUSTER}", None).stdout
-    assert "polyfs node --data DIR ..." in advice and "polyfs-node" not in advice, (
-        advice
-    )
+    assert "DIR" not in advice and "polyfs-node" not in advice, advice
+    problems = query(f"status {CLUSTER}")["problems"]
+    (down,) = (it for it in problems if it["code"] == "node_unreachable")
+    remove = f"`polyfs node remove n4 --waypoint 127.0.0.2:7790 {SECRET}`"
+    assert down["runnable"] and remove in down["fix"], down
     Path("/etc/aside").rename(settings)
     run("node mark-dead ::1")
     until("it is marked dead", lambda: column("state")[3:] == ["dead"])
-    start_node("[::1]")
-    until("it returns", lambda: column("state")[3:] == ["alive"])
+    script = f'cd /; polyfs() {{ "$0" "$@"; }}; {down["command"]}'
+    commands.start("bash", "-ec", script, BINARY, log=None)
+    until("the advice starts it", lambda: column("state")[3:] == ["alive"])
 
 
 main()

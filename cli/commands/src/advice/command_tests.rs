@@ -247,7 +247,7 @@ fn the_commands_that_are_assembled_at_run_time_parse() {
             ..Advisor::default()
         };
         for remedy in all_remedies() {
-            let (advice, command) = advisor.fix(&remedy, Some(&installation));
+            let (advice, command) = advisor.fix(&remedy, Some(&(&installation).into()));
             checker.check(
                 &format!("{remedy:?}"),
                 &format!("{advice} `{command}`"),
@@ -261,6 +261,52 @@ fn the_commands_that_are_assembled_at_run_time_parse() {
         checker.check("SharedData", &error.to_string(), false);
     }
     checker.finish(60);
+}
+
+/// The commands of a fix or a message that have no placeholder must parse as they are. One that takes the cluster's
+/// waypoints needs them, and the secret.
+pub(crate) fn assert_complete(text: &str) {
+    for command in text.split('`').filter(|it| super::is_runnable(it)) {
+        for words in calls(command) {
+            let words = shlex::split(&words.join(" ")).expect("its quotes match");
+            let parsed = |more: &[&str]| {
+                let words = words.iter().map(String::as_str).chain(more.iter().copied());
+                parse(
+                    ["polyfs"]
+                        .into_iter()
+                        .chain(words)
+                        .map(Into::into)
+                        .collect(),
+                )
+            };
+            if let Err(error) = parsed(&[]) {
+                assert_eq!(error.exit_code(), 0, "{command}: {error}");
+            } else if parsed(&["--waypoint", "other:1"]).is_ok() {
+                let flags = ["--waypoint", "--secret-file"];
+                assert!(flags.iter().all(|it| command.contains(it)), "{command}");
+            }
+        }
+    }
+}
+
+/// For a machine without the units, whose command has named the cluster and its secret.
+pub(crate) fn typed_flags(launcher: Launcher) -> Advisor {
+    Advisor {
+        launcher,
+        waypoints: "w:1".into(),
+        secret_flag: " --secret-file /secret",
+        ..Advisor::default()
+    }
+}
+
+#[test]
+fn a_complete_command_has_all_that_it_needs_to_run() {
+    for launcher in [Launcher::Unknown, Launcher::Units, Launcher::Operator] {
+        for remedy in all_remedies() {
+            let (advice, command) = typed_flags(launcher).fix(&remedy, None);
+            assert_complete(&format!("{advice} `{command}`"));
+        }
+    }
 }
 
 /// A description may refer to a command by its name. The examples are string literals, and so must be complete.

@@ -63,7 +63,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             maintain("stop"),
         ),
         Remedy::ReadLogs(advice) => ((*advice).into(), logs("host")),
-        Remedy::MakeWitness => (super::LARGER_DISK.into(), "kubectl label --overwrite node NODE polyfs/role=witness".into()),
+        Remedy::MakeWitness => (super::LARGER_DISK.into(), label_witness("NODE")),
         Remedy::SetZone(lead) => (
             format!("{lead} Label each Kubernetes node, and restart the agents:"),
             format!("kubectl label --overwrite node NODE topology.kubernetes.io/zone=NAME && {kubectl} rollout restart ds/polyfs-agent"),
@@ -93,6 +93,10 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
         Remedy::RetryBackup(job) => (job.retry_backup(&format!(": `{kubectl} logs deploy/polyfs-backup -c schedule`")), back_up(&kubectl, job)),
         Remedy::FirstBackup(job) => ("Add them to the schedule, or back each up:".into(), back_up(&kubectl, job)),
     }
+}
+
+pub(super) fn label_witness(node: &str) -> String {
+    format!("kubectl label --overwrite node {node} polyfs/role=witness")
 }
 
 /// These are the names in kubernetes/examples/backup.yml. The agents have no passphrase or credentials.

@@ -12,30 +12,39 @@ use polyfs_access::status::ClusterView;
 use polyfs_daemon::node::RunningNode;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::admin::{Answer, Request};
-use polyfs_schema::host::{HostReply, HostReport, HostRequest, Installation, Reporter};
+use polyfs_schema::host::{
+    HostProblem, HostReply, HostReport, HostRequest, Installation, Reporter,
+};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::List;
 use polyfs_supervisor::local_host::LocalHost;
 
-use crate::advice::{Advisor, Launcher};
+use crate::advice::{Advisor, Launcher, Site};
 use crate::cluster::{Background, ClusterAccess};
 use crate::machine::package;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
+/// In a larger cluster, the commands that start the nodes could crowd their names out of the master's table.
+const START_COMMAND_NODES_MAX: usize = 100;
 
-/// Reports a node's host, as soon as the cluster has a quorum.
-pub(crate) fn report(node: &dyn RunningNode) -> Background {
+/// Reports a node's host, as soon as the cluster has a quorum. `start` is the command that has started it.
+pub(crate) fn report(node: &dyn RunningNode, start: Option<HostProblem>) -> Background {
     let (access, id) = (node.handle().access(), node.handle().id());
     let name = nix::unistd::gethostname().unwrap_or_default();
-    let report = HostReport {
+    let mut report = HostReport {
         name: name.to_string_lossy().into_owned(),
         installation: Advisor::local().local,
         orchestrator_id: package::is_node_unit().then(|| package::NODE_UNIT.into()),
         ..HostReport::default()
     };
+    if (&report.installation, &report.orchestrator_id) == (&Installation::Native, &None)
+        && access.links().addresses().len() <= START_COMMAND_NODES_MAX
+    {
+        report.problems.extend(start);
+    }
     Background::spawn(async move {
         let request = HostRequest::Report(Reporter::Node(id), report);
         let mut pause = RETRY_MIN;
@@ -163,6 +172,11 @@ impl Hosts {
         names.extend(agents.filter_map(|it| it.orchestrator_id.as_deref()));
         names.dedup();
         names
+    }
+
+    pub(crate) fn site(&self, node: NodeId) -> Option<Site> {
+        let (installation, name) = (self.installation(node)?, self.names(node).pop());
+        Some(Site::new(installation, name, self.nodes.get(&node)?))
     }
 
     /// What starts the native nodes.

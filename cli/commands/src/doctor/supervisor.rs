@@ -29,7 +29,7 @@ fn failed(reason: &str, installation: &Installation) -> Finding {
     let remedy =
         Remedy::ReadLogs("Fix the cause; it is restarted by itself. Its log has the details:");
     let finding = Code::LocalNodeFailed.error(format!("on this host, {reason}"), remedy);
-    finding.on(Some(installation))
+    finding.on(Some(installation.into()))
 }
 
 #[cfg(test)]

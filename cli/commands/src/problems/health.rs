@@ -81,7 +81,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             let text = format!("node {name} has only {free} of space left for files");
             let remedy = Remedy::AddSpace("Delete files, free space on its disk, raise");
             let finding = Code::NodeNearlyFull.warning(text, remedy).node(node.id);
-            found.push(finding.on(facts.hosts.installation(node.id)));
+            found.push(finding.on(facts.hosts.site(node.id)));
         }
     }
     found.extend(facts.webhook_error.iter().map(|error| {
@@ -120,10 +120,14 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         },
     };
     let check = if matches!(reason, OldMounts { .. }) { Check::Versions } else { Check::Health };
-    let finding = Code::Reason(check, reason.code()).finding(severity, message, remedy);
+    let site = match (reason, &remedy) {
+        (ReplicasSetAside { node, .. } | SmallDisk { node, .. }, _) => Some(*node),
+        (_, Remedy::StartNodes) => facts.nodes.iter().find(|it| !it.is_up).map(|it| it.id),
+        _ => None,
+    };
+    let finding = Code::Reason(check, reason.code()).finding(severity, message, remedy).on(site.and_then(|it| facts.hosts.site(it)));
     Some(match reason {
-        ReplicasSetAside { node, .. } => finding.node(*node).on(facts.hosts.installation(*node)),
-        DiskStalled { node, .. } | DiskFull { node, .. } | DiskSlow { node, .. } | NetworkSlow { node, .. } | LinkSlow { node, .. }
+        ReplicasSetAside { node, .. } | DiskStalled { node, .. } | DiskFull { node, .. } | DiskSlow { node, .. } | NetworkSlow { node, .. } | LinkSlow { node, .. }
         | ProcessorSlow { node, .. } | RolledBack { node, .. } | ReplicasDiverged { node } | NodeLagging { node, .. }
         | NodeReplaced { node, .. } | SoleVoter { node, .. } | SoleCopy { node, .. } | SmallDisk { node, .. } | DrainRewritesBlocks { node, .. } => finding.node(*node),
         SoleReplicaUnavailable { volumes, .. } | VolumesUnavailable { volumes } | DataUnreadable { volumes, .. } => finding.volume(only(volumes)),
@@ -216,7 +220,7 @@ fn redundancy(facts: &Facts, reason: &HealthReason) -> Option<Explanation> {
         UnderReplicated { count } => (format!("some files survive fewer failures: {} too few replicas", groups_have(*count)), repair),
         SoleVoter { count, total, node, address } => (format!("files depend on the disk of node {} at {address}, the only voter in {count} of {total} groups", name(node)), add_voters),
         MoreSoleVoters { count } => (format!("files also depend on {}", counted(*count, "more node's disk", "more nodes' disks")), add_voters),
-        NoReplacement { nodes, .. } => (format!("no node is free to replace {}; `polyfs node remove NODE` accepts fewer replicas", names(nodes)), Remedy::AddNode("Restart it, or add a node.")),
+        NoReplacement { nodes, .. } => (format!("no node is free to replace {}; `polyfs node remove {}` accepts fewer replicas", names(nodes), nodes.named.first().map_or("NODE".into(), NodeId::to_string)), Remedy::AddNode("Restart it, or add a node.")),
         NoSpaceForReplicas { nodes, .. } | NoSpaceForShards { nodes, .. } => (format!("a drain or repair waits for free space on {}", names(nodes)), add_space),
         NoNodeForShards { count } => (format!("the drain or repair of {} waits for a node that is free to take a shard", blocks(*count)), Remedy::AddNode("Start the unreachable nodes, or add a node.")),
         BlocksDegraded { count } => (format!("some files survive fewer failures: shards of {} are missing or unreachable", blocks(*count)), repair),
@@ -232,7 +236,7 @@ fn redundancy(facts: &Facts, reason: &HealthReason) -> Option<Explanation> {
         VolumesUnderReplicated { .. } | WrongDisks { .. } => (reason.to_string(), wait),
         CopiesBehind { volumes, nodes } => (format!("the copies of {volumes} on {} are missing or not current", names(nodes)), wait),
         SoleCopy { node, witness, .. } => (format!("new data is only on the disk of node {0}: keep {0} and the witness {1} running until the other storage node has caught up", name(node), name(witness)), repair),
-        RolesChanging { nodes } => (format!("the replicas on {} do not match the use of --witness there yet", names(nodes)), watch("Keep all nodes running. If this lasts, start the missing nodes, free space, or add a storage node.")),
+        RolesChanging { nodes } => (format!("the change to or from a witness is not finished on {}", names(nodes)), watch("Keep all nodes running. If this lasts, start the missing nodes, free space, or add a storage node.")),
         CopyOnlyVoters { nodes } => (format!("files depend on {} despite --copy-only, until other nodes take the votes", names(nodes)), Remedy::AddNode("Keep those nodes running. If their votes do not move, add a node.")),
         _ => return None,
     })

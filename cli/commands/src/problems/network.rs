@@ -121,7 +121,7 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
         more = format!(" If it is lost for good, add a node and then run `{remove}`.");
     }
     let finding = Code::NodeUnreachable.error(text, Remedy::StartNode(more));
-    finding.on(facts.hosts.installation(id))
+    finding.on(facts.hosts.site(id))
 }
 
 /// As words of a command.

@@ -227,7 +227,15 @@ fn zones(facts: &Facts, found: &mut Vec<Finding>) {
         0 => "none are named, so each node is its own zone".to_owned(),
         _ => zones.into_keys().collect::<Vec<_>>().join(", "),
     };
-    Check::Zones.conclude(found, &text);
+    // Only the nodes that respond have a known machine, and count towards a quorum.
+    let missing = facts.nodes.iter().filter(|it| it.response.is_none());
+    match Vec::from_iter(missing.map(|it| it.id)).as_slice() {
+        [] => Check::Zones.conclude(found, &text),
+        missing => {
+            let text = format!("{}: unreachable", facts.hosts.labels(missing));
+            found.push(Check::Zones.skipped(&text));
+        }
+    }
 }
 
 fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {

@@ -17,7 +17,8 @@ use polyfs_schema::volume::backup::{BackupInfo, BackupKey, BackupRecord};
 use serde_json::{Value, json};
 
 use super::code::Code;
-use crate::advice::{Advisor, shell_word};
+use crate::advice::command_tests::{assert_complete, typed_flags};
+use crate::advice::{Advisor, Launcher, shell_word};
 use crate::cluster::hosts::Hosts;
 use crate::cluster::tolerance::summary;
 use crate::secure::Survey;
@@ -208,6 +209,58 @@ fn risky_zones_are_named() {
 }
 
 #[test]
+fn zones_do_not_pass_while_a_node_of_a_shared_machine_is_down() {
+    let mut facts = cluster("abb", "xyz", &[]);
+    facts.nodes[2].response = None;
+    facts.tolerance = tolerance(&facts.nodes, &[&[1, 2, 3]]);
+    let found = super::examine(&facts).into_iter();
+    let zones = found.filter(|it| it.check == super::Check::Zones);
+    let zones = Vec::from_iter(zones.map(|it| (it.severity.name(), it.message)));
+    assert_eq!(zones, [("skipped", "n3: unreachable".into())]);
+}
+
+#[test]
+fn the_advice_for_a_node_has_its_own_command_and_name() {
+    let mut reports = named_hosts();
+    reports[1].1.installation = Installation::Native;
+    reports[1].1.problems.push(HostProblem::StartCommand {
+        dir: "/my disk".into(),
+        variables: [("POLYFS_TAGS", "a b"), ("LD_PRELOAD", "x")]
+            .map(|(name, value)| (name.into(), value.into()))
+            .into(),
+        arguments: ["node", "--data", "$(d)"].map(Into::into).into(),
+    });
+    let mut facts = headless(1);
+    facts.hosts = Hosts::new(reports, Advisor::default());
+    facts
+        .reasons
+        .extend([2, 3].map(|id| HealthReason::SmallDisk {
+            node: NodeId(id),
+            address: String::new(),
+            mebibytes: 1,
+            others: 9,
+        }));
+    let all = super::list(&facts);
+    let commands = |code| {
+        let found = all.iter().filter(|it| it.code == code && it.runnable);
+        Vec::from_iter(found.map(|it| it.command.as_str()))
+    };
+    let start = "cd '/my disk' && POLYFS_TAGS='a b' polyfs node --data '$(d)'";
+    assert_eq!(commands("master_unreachable"), [start]);
+    assert_eq!(
+        commands("node_unreachable"),
+        [start, "sudo /d/polyfs docker start"]
+    );
+    assert_eq!(
+        commands("small_disk"),
+        [
+            &format!("{start} --witness"),
+            "docker node update --label-add polyfs.role=witness three"
+        ]
+    );
+}
+
+#[test]
 fn a_slow_response_is_not_clock_skew() {
     for (elapsed, expected) in [(0, "node n1 is 8.0 s ahead"), (8, "[]")] {
         let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
@@ -252,7 +305,8 @@ fn every_reason_names_hosts_and_agrees_with_its_number() {
     let lines = include_str!("../../../../core/schema/testdata/messages.txt").lines();
     let texts = lines.filter_map(|it| it.strip_prefix("HealthReason | ")?.split(" | ").nth(1));
     let mut facts = headless(2);
-    facts.hosts = Hosts::new(named_hosts(), Advisor::default());
+    facts.hosts = Hosts::new(named_hosts(), typed_flags(Launcher::Operator));
+    facts.hosts.advisor.nodes = Installation::Native;
     let mut count = 0;
     for text in texts {
         facts.reasons = vec![HealthReason::decode(&text.replacen(
@@ -272,8 +326,12 @@ fn every_reason_names_hosts_and_agrees_with_its_number() {
             for plural in ["1 groups", "1 sealed blocks", "1 replicas", "1 regions"] {
                 assert!(!sentence.contains(plural), "{sentence}");
             }
+            let texts = [&problem.message, &problem.fix, &problem.command];
+            for text in texts.into_iter().filter(|it| !it.contains("/d/polyfs")) {
+                assert_complete(text);
+            }
             assert!(
-                problem.command != "polyfs events"
+                !problem.command.starts_with("polyfs events")
                     || ["often_away", "slow_uplinks"].contains(&code),
                 "{code} has no fix"
             );
@@ -346,6 +404,28 @@ fn a_backup_is_late_after_two_periods_or_a_day() {
         let json = status(&facts).0;
         assert_eq!(json["backups"][0]["state"], state);
         assert_eq!(json["warnings"], json!(Vec::from_iter(warning)));
+    }
+}
+
+#[test]
+fn a_mistyped_target_is_one_problem_that_one_command_forgets() {
+    let failed = |name: &str| {
+        let mut info = backup(0, Some(3600));
+        (info.volume, info.age_seconds) = (name.into(), None);
+        info.record.error = Some("no such bucket".into());
+        info
+    };
+    let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
+    facts.hosts.advisor.waypoints = "w:1".into();
+    for (others, forgotten) in [(vec![], ""), (vec![backup(0, None)], "a ")] {
+        facts.backups.0 = Some([vec![failed("a"), failed("b")], others].concat());
+        let [problem] = &super::list(&facts)[..] else {
+            panic!("{}", problems(&facts));
+        };
+        let message = "the first backup of a, b on s3://bucket/ failed: no such bucket";
+        let forget = format!("`polyfs backup forget {forgotten}s3://bucket/ --waypoint w:1`");
+        assert_eq!(problem.message, message);
+        assert!(problem.fix.contains(&forget), "{}", problem.fix);
     }
 }
 

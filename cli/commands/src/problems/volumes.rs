@@ -1,5 +1,7 @@
 //! Checks the volumes: lost writes, limits, mirrors and backups.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use polyfs_cli_support::format::{counted, span};
 use polyfs_schema::messages::List;
 use polyfs_schema::volume::backup::BackupInfo;
@@ -17,6 +19,8 @@ use crate::volume::status::quota_warning;
 
 /// The most volumes without a backup that are named.
 const NAMED_MAX: usize = 10;
+/// The most causes in the message about one target.
+const ERRORS_MAX: usize = 3;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -35,6 +39,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     found.extend(facts.mirrors.rows().iter().flatten().filter_map(mirror));
     let backups = facts.backups.0.as_deref().unwrap_or_default();
     found.extend(backups.iter().filter_map(backup));
+    found.extend(first_backups(backups));
     let Some(listing) = &facts.volumes else {
         return found;
     };
@@ -69,7 +74,6 @@ fn mirror(mirror: &MirrorRow) -> Option<Finding> {
 fn backup(info: &BackupInfo) -> Option<Finding> {
     let (volume, target) = (&info.volume, &info.key.target);
     let text = match (&info.record.error, info.age_seconds) {
-        (Some(error), None) => format!("the first backup of {volume} on {target} failed: {error}"),
         (Some(error), Some(_)) => format!("the backup of {volume} on {target} is failing: {error}"),
         (None, Some(age)) if age > age_limit_seconds(info) => {
             format!(
@@ -77,11 +81,32 @@ fn backup(info: &BackupInfo) -> Option<Finding> {
                 span(age)
             )
         }
-        (None, _) => return None,
+        _ => return None,
     };
     let remedy = Remedy::RetryBackup(Job::new(&info.record.host, volume, target));
     let finding = Code::BackupBehind.warning(text, remedy);
     Some(finding.volume(volume).detail(target))
+}
+
+/// One for each target, since a mistyped one fails for all volumes.
+fn first_backups(all: &[BackupInfo]) -> impl Iterator<Item = Finding> {
+    let mut failed = BTreeMap::<_, Vec<_>>::new();
+    for info in all {
+        if info.record.error.is_some() && info.age_seconds.is_none() {
+            failed.entry(&info.key.target).or_default().push(info);
+        }
+    }
+    failed.into_iter().map(|(target, series)| {
+        let names = List::abridged(series.iter().map(|it| &it.volume).collect(), NAMED_MAX);
+        let errors = BTreeSet::from_iter(series.iter().filter_map(|it| it.record.error.as_deref()));
+        let errors = Vec::from_iter(errors.into_iter().take(ERRORS_MAX)).join("; ");
+        let text = format!("the first backup of {names} on {target} failed: {errors}");
+        let mut job = Job::new(&series[0].record.host, &series[0].volume, target);
+        job.is_target_unused =
+            all.iter().filter(|it| it.key.target == *target).count() == series.len();
+        let finding = Code::BackupBehind.warning(text, Remedy::RetryBackup(job));
+        finding.detail(target)
+    })
 }
 
 /// Only a cluster that makes backups is warned. The volume `default` cannot be removed, and so counts only with files.
