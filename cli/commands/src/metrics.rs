@@ -19,7 +19,7 @@ use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::admin::Request;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::MasterRequest;
-use polyfs_schema::metrics::{Load, MountReport, MountReports};
+use polyfs_schema::metrics::{Load, MountLabels, MountReport, MountReports};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -67,6 +67,10 @@ impl Collected {
             }
         }
         all
+    }
+
+    pub(crate) fn labels(&self) -> impl Iterator<Item = &MountLabels> {
+        self.mounts.iter().map(|it| &it.labels)
     }
 
     fn add(&mut self, reports: MountReports) {

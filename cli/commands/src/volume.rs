@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 mod copy;
 mod creation;
 mod export;
+pub(crate) mod host_names;
 mod import;
 pub(crate) mod policy;
 pub(crate) mod recreated;
@@ -23,7 +24,7 @@ use polyfs_access::volume;
 use polyfs_access::volume::clones::{self, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
-use polyfs_cli_support::format::utc;
+use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output;
 use polyfs_command_line::CommonOptions;
 use polyfs_command_line::policy_flags::PolicyFlags;
@@ -34,6 +35,7 @@ use polyfs_command_line::volume_options::{
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::pool::Policy;
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
@@ -65,8 +67,9 @@ pub(crate) struct Settings {
     writers: BTreeMap<VolumeId, String>,
     /// `None` until it is fetched.
     pub(crate) space: Option<SpaceStatus>,
-    /// Only `volume list` and `show` fetch them.
+    /// Only `volume list` and `show` fetch these two.
     reports: Option<services::Reports>,
+    last_uses: BTreeMap<VolumeId, Timestamp>,
 }
 
 impl Settings {
@@ -93,6 +96,7 @@ impl Settings {
             writers,
             space: Some(space),
             reports: None,
+            last_uses: BTreeMap::new(),
         })
     }
 
@@ -190,6 +194,7 @@ impl Listing {
     async fn fetch_with_reports(access: &ClusterAccess) -> Result<Self, VolumeError> {
         let mut listing = Self::fetch(access).await?;
         listing.settings.reports = Some(services::reports(access).await?);
+        listing.settings.last_uses = volume::last_uses(access).await?;
         Ok(listing)
     }
 
@@ -496,7 +501,7 @@ pub(crate) fn progress_bar(common: &CommonOptions) -> impl Fn(Progress) + Sync +
     }
 }
 
-/// A limit in the largest unit that divides it, so that it reads much as it was typed.
+/// A size for a flag, in the largest unit that divides it.
 fn exact_size(size: u64) -> String {
     let mut best: (u64, String) = (1, String::new());
     for (power, prefix) in (1_u32..).zip(["K", "M", "G", "T", "P"]) {
@@ -511,7 +516,7 @@ fn exact_size(size: u64) -> String {
 
 fn limits(quota: Quota) -> [String; 2] {
     [
-        quota.bytes.map(exact_size),
+        quota.bytes.map(bytes),
         quota.files.map(|count| count.to_string()),
     ]
     .map(|limit| limit.unwrap_or_else(|| "none".into()))
@@ -546,7 +551,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings, is_available: bool) -> Stri
                 .unwrap_or_default();
             let snapshots = settings
                 .snapshot_limit(volume.id)
-                .map(|limit| format!(", snapshot limit: {}", exact_size(limit)))
+                .map(|limit| format!(", snapshot limit: {}", bytes(limit)))
                 .unwrap_or_default();
             let policy = settings
                 .policies
@@ -594,7 +599,9 @@ pub(crate) struct VolumeRow {
     pub(crate) snapshot_dir_access: &'static str,
     pub(crate) declared: Option<Declaration>,
     pub(crate) mounts: Vec<String>,
-    /// Only `volume list` and `show` fetch these two.
+    /// Only `volume list` and `show` fetch these three.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_unmounted: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) services: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -657,6 +664,7 @@ pub(crate) fn to_row(
         snapshot_dir_access: settings.snapshot_dir(*id).word(),
         declared: settings.declarations.get(id).cloned(),
         mounts: mounts.clone(),
+        last_unmounted: settings.last_uses.get(id).copied().map(utc),
         services: settings.services(record),
         local_copies: (settings.reports.as_ref())
             .map(|it| services::local_copies(it, &record.name)),
@@ -668,7 +676,16 @@ pub(crate) fn to_row(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn limits_are_printed_exactly() {
+    fn limits_have_the_units_of_usage() {
+        let (bytes, files) = (Some(20_000_000), None);
+        assert_eq!(
+            super::limits(super::Quota { bytes, files }),
+            ["19 MiB", "none"]
+        );
+    }
+
+    #[test]
+    fn a_size_for_a_flag_is_exact() {
         for text in ["20 GB", "32 MiB", "1500 MB", "2 TiB", "9001 B"] {
             assert_eq!(
                 super::exact_size(polyfs_command_line::units::size(text).unwrap()),

@@ -7,6 +7,7 @@ import json
 import os
 import random
 import shutil
+import socket
 import time
 import urllib.request
 from pathlib import Path
@@ -26,8 +27,8 @@ from backups import (
     volumes,
 )
 from testkit.checks import passed
-from testkit.cluster import Cluster, main, run, spawn, until
-from testkit.commands import stop
+from testkit.cluster import BINARY, Cluster, main, polyfs, run, spawn, until
+from testkit.commands import kill, sh, stop
 
 VOLUMES = {
     "db": "--exclusive --uid 999 --gid 998 --mode 700",
@@ -111,6 +112,41 @@ def check_obstacles() -> None:
     passed("`default` is filled only while empty, and not from a later empty backup")
 
 
+def follow(advice: str) -> None:
+    """Runs its last quoted command, which must name the cluster."""
+    command = advice.split("`")[-2]
+    sh(f'unset POLYFS_WAYPOINT; polyfs() {{ "{BINARY}" "$@"; }}; {command}')
+
+
+def check_mistyped_target() -> None:
+    refused("schedule /dev/null/typo --keep daily:7 --once", "not everything was done")
+    problems = json.loads(run("status --json"))["problems"]
+    (problem,) = (it for it in problems if it["code"] == "backup_behind")
+    assert "shop_db" in problem["message"] and "shop_wal" in problem["message"], problem
+    follow(problem["fix"])
+    assert not last_backups()
+    passed("a mistyped target is one problem, whose advice forgets it")
+
+
+def check_failing_volume(cluster: Cluster) -> None:
+    node = spawn(f"node --data lone --listen 127.0.{cluster.net}.9 --tag lone")
+    cluster.wait(lambda it: len(it["nodes"]) == 2)
+    create = "volume create mail_wal --replicas 1 --disks lone"
+    until("the node has its tag", lambda: polyfs(create, None).returncode == 0)
+    db = cluster.create("mail_db")
+    db.put("file", b"complete")
+    schedule = "schedule mail --keep 1s:1 --once --volume mail_db,mail_wal"
+    run(f"backup {schedule} {KEY}")
+    kill(node)
+    db.put("file", b"ahead of its log")
+    cluster.unmount("mail_db")
+    until("the outage", lambda: "unavailable" in run("volume show mail_wal"), pause=1)
+    refused(schedule, "not everything was done")
+    listed = sorted(it["volume"] for it in backup("list mail"))
+    assert listed == ["mail_db", "mail_db", "mail_wal"], listed
+    passed("while a volume fails, no prune removes its application's last whole instant")
+
+
 def check_stack() -> None:
     cluster = Cluster(1)
     names = ["blog_db", "shop_db", "shop_wal"]
@@ -127,6 +163,8 @@ def check_stack() -> None:
         return found
 
     put(b"first")
+    row = run("volume show shop_db").split()
+    assert socket.gethostname() in row and "now" in row, row
     run("snapshot create shop_db,shop_wal@first")
     first = backup("create shop_db,shop_wal target")["results"][0]["backup"]["id"]
     put(b"second")
@@ -137,22 +175,35 @@ def check_stack() -> None:
     refused("restore target --stack sho", "no backup of a stack sho")
     for name in names:
         cluster.unmount(name)
+    assert " s ago" in run("volume show shop_db") and volumes()["shop_db"]["last_unmounted"]
+    assert "last_unmounted" not in volumes()["default"]
+    passed("the list has each volume's hosts and last use, which a backup is not")
     run("snapshot restore shop_db,shop_wal@first")
     assert contents() == [b"third", b"first", b"first"]
     passed("one command snapshots two volumes, and one restores them")
 
     run("volume remove shop_wal --now")
-    db, wal = backup("restore target --stack shop")["volumes"]
-    assert contents() == [b"third", b"second", b"second"] and not wal["previous"]
-    run("volume remove shop_db")
-    run(f"volume restore {db['previous']} --as shop_db")
+    run("volume copy shop_db --replicas 1")
+    run("volume set shop_db --schedule daily:3")
+    policy = volumes()["shop_db"]["policy"]
+    restored = polyfs(f"backup restore target --stack shop --json {KEY}")
+    db, wal = json.loads(restored.stdout)["volumes"]
+    assert contents() == [b"third", b"second", b"second"]
+    assert db["previous"] and not wal["previous"]
+    assert policy and volumes()["shop_db"]["policy"] == policy
+    passed("a restore in place keeps the policy that the volume has got since")
+    follow(restored.stderr)
     assert contents() == [b"third", b"first", b"second"]
+    rules = json.loads(run("snapshot schedule --json"))
+    assert [(it["volume"], it["keep"]) for it in rules] == [("shop_db", 3)], rules
     backup(f"restore target --stack shop --backup {first}")
     assert contents() == [b"third", b"first", b"first"]
     passed("a stack returns to one instant in place, which can be undone")
     run("backup forget target")
     assert not last_backups()
     passed("one command forgets a target")
+    check_mistyped_target()
+    check_failing_volume(cluster)
 
 
 def status() -> Any:

@@ -68,7 +68,7 @@ gives 0 '"every_seconds": 604800' polyfs snapshot schedule --json
 rm -r copy/*
 
 until [[ $(polyfs status) == *'volume db use '*'above their limit'* ]]; do sleep 0.5; done
-gives 0 'snapshot limit: 1 GB' polyfs volume set db --snapshot-limit 1G
+gives 0 'snapshot limit: 953 MiB' polyfs volume set db --snapshot-limit 1G
 gives 0 '"used_bytes": [1-9]' polyfs snapshot list db --json
 gives 0 '"snapshot_limit": 16384' polyfs volume show leaf --json
 

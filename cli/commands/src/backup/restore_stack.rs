@@ -11,15 +11,18 @@ use polyfs_access::volume::{policy, succession};
 use polyfs_backup::Summary;
 use polyfs_cli_support::output;
 use polyfs_command_line::backup_options::Restore as Options;
+use polyfs_schema::level::Level;
 use serde_json::{Value, json};
 
 use super::instants::{self, Instants};
 use super::restore::{self, ACTION};
 use super::restore_all::{DEFAULT, Restorer, last_holders};
 use super::{Outcome, Site};
+use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
 use crate::terminal::outcome::failure;
 use crate::transfer::problems;
+use crate::volume::host_names::HostNames;
 use crate::volume::{replacement, services};
 
 /// Swarm stops the tasks of a stack some seconds after its removal.
@@ -58,7 +61,8 @@ pub(super) fn run(options: &Options, stack: &str) -> Outcome {
     let rows = cluster::block_on(async {
         let claimed = last_holders(&listing.backups, &claims);
         let restorer = Restorer::new(&site, options, &repository, claimed).await?;
-        restore_all(&site, restorer, stack, &chosen).await
+        let advisor = Advisor::local().with_waypoints(&options.location.common.cluster.waypoint);
+        restore_all(&site, restorer, stack, &chosen, &advisor).await
     })?;
     let text = format!("stack {stack} is restored; deploy it, or start its services");
     Ok((json!({ "done": true, "volumes": rows }), text))
@@ -69,6 +73,7 @@ async fn restore_all(
     mut restorer: Restorer<'_>,
     stack: &str,
     backups: &[&Summary],
+    advisor: &Advisor,
 ) -> anyhow::Result<Vec<Value>> {
     let access = &restorer.access.clone();
     await_unused(access, stack, backups).await?;
@@ -102,7 +107,7 @@ async fn restore_all(
             *old = succession::begin(access, old.id, new.id).await?;
         }
     }
-    let mut rows = Vec::new();
+    let (mut rows, mut undo) = (Vec::new(), Vec::new());
     for (backup, (old, new)) in backups.iter().zip(staged) {
         let name = &backup.volume;
         let previous = match old {
@@ -113,13 +118,21 @@ async fn restore_all(
             output::notice("warning: the stack is only partly restored; run this command again before you start it");
         })?;
         let mut row = restorer.report(backup, Ok(true))?;
-        if let Some(previous) = &previous {
-            output::notice(&format!(
-                "note: to undo that within a day, run `polyfs volume remove {name}` and `polyfs volume restore {previous} --as {name}`, and renew its tokens and snapshot schedule"
-            ));
-        }
+        undo.extend(previous.iter().map(|previous| {
+            format!("polyfs volume remove {name} && polyfs volume restore {previous} --as {name}")
+        }));
         row["previous"] = json!(previous);
         rows.push(row);
+    }
+    if !undo.is_empty() {
+        let command = advisor.complete(&undo.join(" && "));
+        let more = match access.links().gate().level() >= Some(Level::UNDONE_REPLACEMENTS) {
+            true => "",
+            false => ", and renew the tokens and snapshot schedules",
+        };
+        output::notice(&format!(
+            "note: to undo that within a day, stop the stack and run `{command}`{more}"
+        ));
     }
     Ok(rows)
 }
@@ -137,10 +150,8 @@ async fn await_unused(
         for Summary { volume, .. } in backups {
             let found = restore::find(access, volume).await?;
             if let Some(found) = found.filter(|it| !it.mounts.is_empty()) {
-                used.push(format!(
-                    "volume {volume} is in use on {}",
-                    found.mounts.join(", ")
-                ));
+                let hosts = HostNames::of_nodes(access, &reports).of(&found);
+                used.push(format!("volume {volume} is in use on {hosts}"));
                 running.extend(services::services_of(&reports, volume).into_iter().cloned());
             }
         }

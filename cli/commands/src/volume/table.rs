@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use polyfs_access::placement::{self, Outage};
 use polyfs_access::volume::staging::shown_phase;
-use polyfs_cli_support::format::{bytes, table, utc};
+use polyfs_cli_support::format::{bytes, span, table, utc};
 use polyfs_cli_support::output;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::VolumeInfo;
 
-use super::{Listing, exact_size, limits, metadata_mode};
+use super::host_names::HostNames;
+use super::{Listing, limits, metadata_mode};
 use crate::cluster::ClusterAccess;
 use crate::volume::policy;
 use crate::volume::space::incomplete_note;
@@ -24,7 +26,20 @@ pub(super) async fn to_table(access: &ClusterAccess, listing: &Listing) -> Strin
         true => placement::outages(access).await,
         false => BTreeMap::new(),
     };
-    render(listing, &outages)
+    let hosts = match &listing.settings.reports {
+        Some(reports) => HostNames::fetch(access, reports, &listing.volumes).await,
+        None => HostNames::default(),
+    };
+    render(listing, &outages, &hosts)
+}
+
+fn last_use(volume: &VolumeInfo, ended: Option<&Timestamp>) -> String {
+    let now = jiff::Timestamp::now().as_second();
+    match ended.map(|it| now.saturating_sub(it.seconds).try_into().unwrap_or(0)) {
+        _ if !volume.mounts.is_empty() => "now".into(),
+        Some(age) => span(age) + " ago",
+        None => "-".into(),
+    }
 }
 
 /// Names the volumes that were removed last, with the commands that bring them back. Scripts read standard output.
@@ -56,7 +71,11 @@ pub(super) fn note_removed(volumes: &[VolumeInfo]) {
     }
 }
 
-fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, Outage>) -> String {
+fn render(
+    Listing { volumes, settings }: &Listing,
+    outages: &BTreeMap<VolumeId, Outage>,
+    hosts: &HostNames,
+) -> String {
     // Scripts read the released columns by position.
     let shows_access = volumes.iter().any(|it| settings.is_exclusive(it.id));
     let mut headers = vec![
@@ -93,14 +112,10 @@ fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, 
     let services = |record| settings.services(record).unwrap_or_default().join(", ");
     let shows_services = volumes.iter().any(|it| !services(&it.record).is_empty());
     all_headers.extend(shows_services.then_some("services"));
+    all_headers.push("last use");
     let mut table = table(&all_headers);
-    for VolumeInfo {
-        id,
-        record,
-        usage,
-        mounts,
-    } in volumes
-    {
+    for volume in volumes {
+        let (id, record, usage) = (&volume.id, &volume.record, volume.usage);
         let state = match record.phase.purge_at() {
             Some(at) => format!("removed, kept until {}", utc(at)),
             None if record.phase.is_live() && outages.contains_key(id) => UNAVAILABLE.into(),
@@ -116,12 +131,12 @@ fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, 
             files,
             metadata_mode(settings, *id).into(),
             settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
-            mounts.join(", "),
+            hosts.of(volume),
         ];
         row.extend(shows_access.then(|| settings.access_text(*id)));
         if let Some(space) = settings.space_of(*id).filter(|_| shows_snapshots) {
             row.push(bytes(space.snapshot_bytes));
-            row.push(space.snapshot_limit.map_or("none".into(), exact_size));
+            row.push(space.snapshot_limit.map_or("none".into(), bytes));
         }
         if shows_policy {
             row.resize(headers.len() - 1, String::new());
@@ -139,9 +154,11 @@ fn render(Listing { volumes, settings }: &Listing, outages: &BTreeMap<VolumeId, 
             row.push(settings.timeout_text(*id).unwrap_or("default".into()));
         }
         if shows_services {
-            row.resize(all_headers.len() - 1, String::new());
+            row.resize(all_headers.len() - 2, String::new());
             row.push(escaped(&services(record)).to_string());
         }
+        row.resize(all_headers.len() - 1, String::new());
+        row.push(last_use(volume, settings.last_uses.get(id)));
         table.add_row(row);
     }
     table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))
