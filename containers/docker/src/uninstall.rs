@@ -6,11 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::metrics::MountLabels;
 use polyfs_schema::volume::check_name;
 use polyfs_supervisor::health::Status;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::volumes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
+use crate::command;
 use crate::control::{self, Request};
 use crate::engine::{self, Docker, PLUGIN, found};
 use crate::host_dir::{Entry, HostDir};
@@ -19,6 +24,9 @@ use crate::settings::Settings;
 
 /// A plugin that has just been enabled listens within this time.
 const START_TIME: Duration = Duration::from_secs(1);
+/// A mount whose node has just stopped reports to another within this time.
+const MOUNT_REPORT_TIME: Duration = Duration::from_secs(8);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What an uninstall leaves.
 pub struct Uninstalled {
@@ -85,31 +93,50 @@ async fn ensure_needless(docker: &Docker, dir: &HostDir) -> Result<()> {
         return Ok(());
     };
     let status = Status::fetch(dir).await?;
-    if !status.is_available() {
-        // The last host of a cluster that is being uninstalled has no quorum either.
-        ensure!(
-            !status.has_running_peer(own),
-            "the cluster is unavailable, and may need this host's node to recover"
-        );
-        return Ok(());
-    }
-    if status.is_vacated(own) {
+    // The last host of a cluster that is being uninstalled has no quorum either.
+    if status.is_vacated(own) || !status.is_available() && !status.has_running_peer(own) {
         return Ok(());
     }
     let advice = "to remove only this host, drain and remove its node first";
-    for mut volume in volumes::list(dir).await? {
-        volume.mounts.retain(|it| it.parse() != Ok(own));
-        if !volume.mounts.is_empty() {
-            let (name, hosts) = (volume.name, volume.mounts.join(", "));
-            bail!(
-                "volume {name} is in use on {hosts}; stop its containers, or release a dead host's mount with `polyfs volume release {name}`; {advice}"
-            );
+    if status.is_available() {
+        for mut volume in volumes::list(dir).await? {
+            volume.mounts.retain(|it| it.parse() != Ok(own));
+            if !volume.mounts.is_empty() {
+                let (name, hosts) = (volume.name, volume.mounts.join(", "));
+                bail!(
+                    "volume {name} is in use on {hosts}; stop its containers, or release a dead host's mount with `polyfs volume release {name}`; {advice}"
+                );
+            }
         }
+    } else {
+        let awaited = ensure_no_mount_waits(dir, &docker.info().await?.name).await;
+        awaited.context("the cluster is unavailable, and may need this host's node to recover")?;
     }
     // In a swarm, the agent is gone only if its stack was removed from all hosts, or this one is drained.
     ensure!(
         !status.has_running_peer(own) || docker.info().await?.swarm().is_some(),
         "this host is in no swarm, but its node is still a member of the cluster; {advice}"
+    );
+    Ok(())
+}
+
+/// Fails if a mount on another host than `own` reports to a node. That needs no quorum.
+async fn ensure_no_mount_waits(dir: &HostDir, own: &str) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Load {
+        mounts: Vec<MountLabels>,
+        missing_nodes: Vec<IgnoredAny>,
+    }
+    tokio::time::sleep(MOUNT_REPORT_TIME).await;
+    let output = command::output(dir, &["top", "--json"], LOAD_TIMEOUT).await?;
+    let load: Load = serde_json::from_slice(&command::checked(output)?)?;
+    if let Some(mount) = load.mounts.iter().find(|it| it.host != own) {
+        let (volume, host) = (escaped(&mount.volume), escaped(&mount.host));
+        bail!("volume {volume} is in use on {host}");
+    }
+    ensure!(
+        load.missing_nodes.is_empty(),
+        "a running node did not list its mounts"
     );
     Ok(())
 }

@@ -112,9 +112,36 @@ def migrate(hosts: list[Host], least: int) -> None:
     assert hosts[0].sh(original) == "kept"
 
 
+def interrupt_migration(host: Host) -> None:
+    """Kills it once the cluster has the first volume. Its next step waits for the plugin's lock."""
+    host.sh("docker stack rm shop")
+    await_tasks_gone([host], "shop_")
+    host.sh("""on_host flock /var/lib/polyfs-docker/plugin.lock sh -c '
+        polyfs=/var/lib/polyfs-docker/polyfs
+        $polyfs docker migrate shop &
+        until $polyfs volume list --all | grep -q shop_db.before-copy; do sleep 0.2; done
+        kill -9 $!'""")
+    assert host.sh("docker volume inspect -f '{{.Driver}}' shop_db") == "local"
+    show = "polyfs volume show shop_db --json"
+    copy = json.loads(host.sh(show))["volume"]["id"]
+    assert "migrated volume shop_db" in host.sh("polyfs docker migrate shop_db")
+    assert json.loads(host.sh(show))["volume"]["id"] == copy
+    passed("an interrupted migration goes on without another copy")
+
+
 def await_tasks_gone(hosts: list[Host], name: str) -> None:
     listed = f"docker ps -aq -f name={name}"
     until(f"{name} has stopped", lambda: not any(it.sh(listed) for it in hosts))
+
+
+def refuses_in_outage(host: Host, others: list[Host]) -> None:
+    for other in others:
+        other.sh("polyfs docker stop")
+    until("an outage", lambda: host.status().get("health") == "unavailable")
+    host.refuses(UNINSTALL, "node to recover: volume shop_")
+    for other in others:
+        other.sh("polyfs docker start")
+    until("the outage ends", lambda: host.status().get("health") == "ok")
 
 
 def uninstall(hosts: list[Host]) -> None:
@@ -127,6 +154,8 @@ def uninstall(hosts: list[Host]) -> None:
         await_tasks_gone(hosts, "shop_web")
         idle = next(it for it in hosts if not it.sh(database))
         idle.refuses(UNINSTALL, "shop_db is in use on")
+        if len(hosts) > 3:
+            refuses_in_outage(idle, [it for it in hosts if it is not idle][1:])
     hosts[0].sh("docker stack rm shop")
     await_tasks_gone(hosts, "shop_")
     # A host that has died keeps its volumes in use.
@@ -168,6 +197,7 @@ def engine(hosts: list[Host]) -> None:
     # As a deployment on another host does.
     host.sh("polyfs volume create shop_db --size 1GB")
     host.refuses("polyfs docker migrate typo", "no local volume")
+    interrupt_migration(host)
     migrate([host], least)
     until("the list names services", lambda: "shop_web" in host.sh("polyfs volume list"))
     trace = "on_host timeout 3 /var/lib/polyfs-docker/polyfs trace shop_wal"
@@ -219,10 +249,10 @@ def guide(all_hosts: list[Host]) -> None:
     follow(manager, restore)
     verify(hosts, least, "after the restore")
 
-    least, hosts = commits(hosts), [manager, second, all_hosts[3]]
+    least, hosts = commits(hosts), [manager, second, *all_hosts[3:]]
     third.power_off()
     add(hosts[2:], manager, "worker")
-    until("the new host has joined", hosts[2].agent_is_healthy)
+    until("the new hosts have joined", lambda: all(map(Host.agent_is_healthy, hosts)))
     follow(manager, documented("Adding and removing hosts", 1))
     await_members(hosts)
     until("the database goes on", lambda: commits(hosts) > least)
@@ -231,5 +261,5 @@ def guide(all_hosts: list[Host]) -> None:
 
 
 if __name__ == "__main__":
-    with network(4) as machines:
+    with network(5) as machines:
         {"engine": engine, "guide": guide}[sys.argv[1]](machines)
