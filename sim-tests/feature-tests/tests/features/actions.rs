@@ -116,6 +116,8 @@ pub(super) const ACTIONS: &[Action] = actions![
     task_claims::start_task, Some(Feature::TaskClaims), 2, 0, false;
     occupants::leave,       Some(Feature::Occupants), 1, 0, false;
     reused_names::reuse,    Some(Feature::ReusedNames), 1, 0, true;
+    super::snapshot_groups::take, Some(Feature::SnapshotGroups), 1, 0, true;
+    super::webhook::post,   Some(Feature::Webhook),   2, 0, true;
     copy_only::fail_voter,  Some(Feature::FailedVoters), 1, 0, false;
 ];
 

@@ -52,6 +52,8 @@ pub(super) enum Feature {
     ReusedNames,
     FailedVoters,
     Replicated,
+    SnapshotGroups,
+    Webhook,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -102,6 +104,8 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::ReusedNames, 30),
     (Feature::FailedVoters, 25),
     (Feature::Replicated, 50),
+    (Feature::SnapshotGroups, 35),
+    (Feature::Webhook, 25),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -209,6 +213,8 @@ pub(super) const MARKS: &Table = &[
         "margins",
         &["copy refused for space", "copy stopped at the margin"],
     ),
+    ("snapshot groups", &["group taken between two writes"]),
+    ("webhook", &["posted problem found again"]),
     ("session ends", &["session fenced lazily"]),
     (
         "absences",

@@ -45,6 +45,7 @@ mod run;
 mod scratch;
 mod scripted;
 mod session_ends;
+mod snapshot_groups;
 mod stale;
 mod takeover;
 mod task_claims;
@@ -52,6 +53,7 @@ mod unequal_disks;
 mod unwritten;
 mod voters;
 mod walk;
+mod webhook;
 mod workload;
 
 use polyfs_model::marks::Marks;

@@ -167,6 +167,7 @@ async fn phases(workload: &mut Workload) {
         }
         super::margins::fill(workload).await;
         restart_and_verify(workload).await;
+        super::webhook::check(workload).await;
         super::session_ends::probe(&cluster).await;
         super::attribution::check(&cluster).await;
         if cluster.has(Feature::Pools) {

@@ -64,6 +64,8 @@ pub(super) struct Workload {
     pub(super) must_salvage: Vec<(Ino, usize)>,
     /// The paths that the next `recover` must list under "may hold older bytes".
     pub(super) must_be_outdated: Vec<String>,
+    /// What the master must have stored of the webhook.
+    pub(super) webhook: polyfs_schema::webhook::Webhook,
     last_number: u32,
 }
 
@@ -77,6 +79,7 @@ impl Workload {
             lagging: None,
             must_salvage: Vec::new(),
             must_be_outdated: Vec::new(),
+            webhook: Default::default(),
             last_number: 0,
         }
     }
