@@ -253,7 +253,7 @@ impl Remedy {
             ),
             Self::ReadLogs(advice) => (advice, "journalctl -u polyfs-node"),
             Self::SetZone(advice) => (advice, "polyfs node --zone NAME ..."),
-            Self::MakeWitness => (LARGER_DISK, "polyfs node --witness ..."),
+            Self::MakeWitness => (LARGER_DISK, "polyfs node --witness --data DIR ..."),
             Self::MoveData(advice) => (advice, "polyfs node --data DIR ..."),
             Self::UpgradeNodes => (
                 "Install the newest release, remove any --max-feature-level, and restart the nodes one at a time.",
