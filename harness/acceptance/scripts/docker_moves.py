@@ -155,7 +155,7 @@ def uninstall(hosts: list[Host]) -> None:
         idle = next(it for it in hosts if not it.sh(database))
         idle.refuses(UNINSTALL, "shop_db is in use on")
         if len(hosts) > 3:
-            refuses_in_outage(idle, [it for it in hosts if it is not idle][1:])
+            refuses_in_outage(idle, [it for it in hosts if it is not idle][:2])
     hosts[0].sh("docker stack rm shop")
     await_tasks_gone(hosts, "shop_")
     # A host that has died keeps its volumes in use.
