@@ -129,7 +129,9 @@ pub fn propose_spilling(
     spilled.compact()?;
     let (opened, shards, scratch) = (spilled.open(progress)?, &spilled.shards, &spilled.scratch);
     let survivors: Vec<&Inventory> = opened.iter().map(|it| it.inventory).collect();
-    let all = candidates(&opened);
+    // A witness replica has only a position in its group's log.
+    let (witnesses, all): (Vec<_>, Vec<_>) =
+        (candidates(&opened).into_iter()).partition(|it| it.summary.replica.is_witness());
     if all.iter().all(|it| it.summary.region.is_none()) {
         return Err(PlanError::NothingLeft);
     }
@@ -164,7 +166,7 @@ pub fn propose_spilling(
     let volumes = volumes::reconcile(&mut planner.state, &regions.volumes, is_stale);
     let mut context = RepairContext::new(planner.state.level);
     context.eras = regions.eras.newest(&planner.state.snapshots);
-    context.data_survivors = regions.data_survivors(&planner.lost)?;
+    context.data_survivors = regions.data_survivors(&planner.lost, &witnesses)?;
     let shards = regions.match_shards(&mut planner, shards, resealed, &mut context)?;
     let seed = digest(&cluster.0.to_le_bytes());
     let (repairs, warnings) =
@@ -280,7 +282,11 @@ impl<'a> Regions<'a> {
     }
 
     /// What is known about the age of each data region that has a replica but no quorum.
-    fn data_survivors(&self, lost: &[LostGroup]) -> Result<BTreeMap<Place, DataSurvivor>, KvError> {
+    fn data_survivors(
+        &self,
+        lost: &[LostGroup],
+        witnesses: &[Candidate<'_>],
+    ) -> Result<BTreeMap<Place, DataSurvivor>, KvError> {
         let mut nodes = SortedMap::<NodeId, DataSurvivor>::new();
         for chosen in &self.chosen {
             let mut freshest = None;
@@ -293,6 +299,11 @@ impl<'a> Regions<'a> {
             }
         }
         let lost: SortedSet<_> = lost.iter().map(|it| it.group).collect();
+        let mut witnessed = SortedMap::<GroupId, (u64, u64)>::new();
+        for Candidate { summary, .. } in witnesses {
+            let last = witnessed.entry(summary.group).or_default();
+            *last = summary.last.max(*last);
+        }
         let mut survivors = BTreeMap::new();
         for chosen in &self.chosen {
             if let Some(source) = chosen.sources.first()
@@ -300,7 +311,8 @@ impl<'a> Regions<'a> {
                 && lost.contains(&chosen.group)
             {
                 let mut survivor = nodes[&source.on.node];
-                survivor.is_behind |= source.summary.defect.is_some();
+                survivor.is_behind |= source.summary.defect.is_some()
+                    || witnessed.get(&source.summary.group) > Some(&source.summary.last);
                 survivors.insert(Place(chosen.region.places.start), survivor);
             }
         }

@@ -19,6 +19,7 @@ use polyfs_recovery::{Inventory, ReplicaSummary};
 use polyfs_region as region;
 use polyfs_region::legacy::Rule;
 use polyfs_region::offline::Extract;
+use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::level::{Level, Levels};
@@ -46,6 +47,8 @@ pub struct Image<K: Disk> {
     pub(super) view: StateView<OverlayDir<K>>,
     /// Includes the remnants.
     pub(super) replicas: Vec<(ReplicaSummary, ReplicaRecord)>,
+    /// The witness replicas. They have no state, but their positions show which other replicas lag.
+    witnesses: Vec<ReplicaSummary>,
     /// Replicas whose history diverged from their group's.
     pub(super) set_aside: Vec<(ReplicaSummary, ReplicaRecord)>,
     /// Damage that may hide changes to any replica.
@@ -67,6 +70,25 @@ pub(super) fn last_applied(record: &ReplicaRecord) -> (u64, u64) {
     record
         .applied
         .map_or((0, 0), |id| (id.committed_leader_id().term, id.index()))
+}
+
+fn summary_of(
+    group: GroupId,
+    record: &ReplicaRecord,
+    region: Option<Descriptor>,
+) -> ReplicaSummary {
+    let voters = record.membership.membership().get_joint_config().iter();
+    ReplicaSummary {
+        group,
+        replica: record.replica,
+        region,
+        last: last_applied(record),
+        voters: voters
+            .map(|ids| ids.iter().copied().map(ReplicaId).compact_collect())
+            .collect(),
+        split_pending: false,
+        defect: None,
+    }
 }
 
 /// The replicas that were set aside after a rollback.
@@ -144,6 +166,7 @@ impl<K: Disk> Image<K> {
             identity,
             view: opened.db.view()?,
             replicas: Vec::new(),
+            witnesses: Vec::new(),
             set_aside: Vec::new(),
             damage,
             lacks_pages: is_padded || !opened.damaged.is_empty(),
@@ -151,7 +174,9 @@ impl<K: Disk> Image<K> {
             waiting: Waiting::default(),
         };
         for (group, record) in records(&image.view)? {
-            if is_live(&record)
+            if is_live(&record) && record.replica.is_witness() {
+                image.witnesses.push(summary_of(group, &record, None));
+            } else if is_live(&record)
                 && let Some(mut summary) = image.summarize(group, &record)
             {
                 let defect = defects
@@ -197,18 +222,7 @@ impl<K: Disk> Image<K> {
         let region = region
             .transpose()
             .map_err(|error| self.damage.push(format!("{group}: {error}")));
-        let voters = record.membership.membership().get_joint_config().iter();
-        Some(ReplicaSummary {
-            group,
-            replica: record.replica,
-            region: region.ok()?,
-            last: last_applied(record),
-            voters: voters
-                .map(|ids| ids.iter().copied().map(ReplicaId).compact_collect())
-                .collect(),
-            split_pending: false,
-            defect: None,
-        })
+        Some(summary_of(group, record, region.ok()?))
     }
 
     /// What this node contributes to a recovery.
@@ -228,7 +242,10 @@ impl<K: Disk> Image<K> {
 
     /// Passes the extract of the replica at this index to `sink`.
     pub(super) fn extract(&self, index: usize, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
-        let (summary, record) = &self.replicas[index];
+        // The witness replicas come last.
+        let Some((summary, record)) = self.replicas.get(index) else {
+            return Ok(());
+        };
         if summary.group == GroupId::MASTER {
             return Ok(());
         }
@@ -278,6 +295,8 @@ impl<K: Disk> Image<K> {
             }
             replicas.push((summary.clone(), Extract::default()));
         }
+        let witnesses = self.witnesses.iter().cloned();
+        replicas.extend(witnesses.map(|it| (it, Extract::default())));
         Ok(Inventory {
             cluster,
             node,
