@@ -3,7 +3,7 @@
 //! The context holds no component, so holding it creates no reference cycle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -30,6 +30,8 @@ pub(crate) struct Context<R: Runtime> {
     dir: Arc<R::Dir>,
     address: String,
     is_stopped: AtomicBool,
+    /// The size of a witness's database; 0 on other nodes.
+    metadata_bytes: AtomicU64,
     /// Dropped to complete `cancelled`.
     cancel: Mutex<Option<oneshot::Sender<()>>>,
     cancelled: Shared<oneshot::Receiver<()>>,
@@ -43,6 +45,7 @@ impl<R: Runtime> Context<R> {
             dir,
             address,
             is_stopped: AtomicBool::new(false),
+            metadata_bytes: AtomicU64::new(0),
             cancel: Mutex::new(Some(cancel)),
             cancelled: futures::FutureExt::shared(cancelled),
         })
@@ -123,6 +126,17 @@ impl<R: Runtime> Context<R> {
     /// The space for file data.
     pub(crate) fn room(&self) -> DiskSpace {
         self.state().room()
+    }
+
+    /// The space that the node reports. On a witness, the metadata counts as used.
+    pub(crate) fn reported_room(&self) -> DiskSpace {
+        let mut room = self.room();
+        room.total += self.metadata_bytes.load(Ordering::Acquire);
+        room
+    }
+
+    pub(crate) fn set_metadata_bytes(&self, bytes: u64) {
+        self.metadata_bytes.store(bytes, Ordering::Release);
     }
 
     /// Why the node has failed, if it has.

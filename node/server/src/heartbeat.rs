@@ -76,7 +76,7 @@ impl<R: Runtime> Heartbeats<R> {
         );
         let inodes = reports.iter().filter_map(|it| it.inodes).sum();
         let replicas = reports.into_iter().map(|it| it.report);
-        let room = self.context.room();
+        let room = self.context.reported_room();
         // Free space in the data files does not count while the node refuses writes.
         let free = if self.context.is_full() { 0 } else { room.free };
         // A full node without data would otherwise have no capacity, which the master takes for unknown.

@@ -27,6 +27,7 @@ use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 pub use polyfs_schema::node::Peers;
+use polyfs_schema::placement::NodeRole;
 use polyfs_schema::request::Request;
 pub use polyfs_schema::scrub::ScrubStatus;
 use polyfs_store::wal::Pressure;
@@ -41,7 +42,7 @@ use crate::master::Master;
 use crate::node_metrics::NodeMetrics;
 use crate::parts::{Parts, Resources};
 pub use crate::replicas::lifecycle::Machines;
-use crate::replicas::shutdown;
+use crate::replicas::{disk_monitor, shutdown};
 use crate::router::Router;
 use crate::server::Server;
 pub use crate::status::{NodeStatus, ReplicaStatus};
@@ -141,6 +142,10 @@ impl<R: Runtime> Node<R> {
             .set_incoming(Arc::new(Server::new(node.clone())));
         node.links().serve(listener);
         node.parts.spawn_tasks();
+        if store.role == NodeRole::Witness {
+            let context = &node.parts.context;
+            context.spawn(disk_monitor::measure_metadata(Arc::clone(context)));
+        }
         Ok(node)
     }
 

@@ -129,7 +129,8 @@ impl<R: Runtime> Driver<R> {
             false => {
                 let there = self.links.node_of(group, *voter);
                 let reports_full = there.is_some_and(|node| full.contains(&node));
-                is_responsive(*voter) && !reports_full
+                // A witness replica stores no payload.
+                is_responsive(*voter) && (!reports_full || voter.is_witness())
             }
         };
         let voters = self.replica.state().voters().into_iter();

@@ -1,10 +1,11 @@
 //! Detects a full disk and reports it to the peers, and stops the heartbeats of groups that must not be led from here.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use polyfs_collections::SortedSet;
 use polyfs_net::log_event::LogEvent;
-use polyfs_net::runtime::Runtime;
+use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::wire::Message;
 use polyfs_raft::health::NodeFailure;
 use polyfs_schema::ids::{GroupId, ReplicaId};
@@ -12,6 +13,8 @@ use polyfs_schema::limits::RAFT_HEARTBEAT;
 
 use crate::context::Context;
 use crate::groups::Groups;
+
+const METADATA_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Watches a node's disk.
 pub(crate) struct DiskMonitor<R: Runtime> {
@@ -88,5 +91,18 @@ impl<R: Runtime> DiskMonitor<R> {
                 replica.beat(beat);
             }
         }
+    }
+}
+
+/// Follows the size of a witness's database. Only that fills its disk, so without it the disk would look empty until it is full.
+pub(crate) async fn measure_metadata<R: Runtime>(context: Arc<Context<R>>) {
+    while !context.is_stopped() {
+        // This waits for a punch that is under way.
+        let (runtime, db) = (context.runtime(), context.state().db().clone());
+        let measured = runtime.blocking(Lane::Read, move || db.database_bytes());
+        if let Ok(bytes) = measured.await {
+            context.set_metadata_bytes(bytes);
+        }
+        runtime.rest(METADATA_INTERVAL).await;
     }
 }
