@@ -91,6 +91,8 @@ pub(super) struct GroupInfo {
     pub(super) tier: usize,
     /// It is a data region in a cluster with a witness, which would hold none of its bytes.
     pub(super) is_data: bool,
+    /// A holder that has become a second witness, and still has the data.
+    pub(super) stranded: Option<usize>,
     pub(super) prefers_ssd: bool,
     /// It is one of the initial groups, and none of them has been split. They are distributed by count, without throttling.
     pub(super) is_young: bool,

@@ -37,12 +37,12 @@ pub fn holders(state: &MasterState, of_witnesses: bool) -> SortedMap<NodeId, Vec
     nodes
 }
 
-/// The reasons for the regions in which a storage replica lacks an entry that the witness had before.
+/// The reasons for the regions in which a storage replica lacks an entry that the witness had before, or may.
 #[must_use]
 pub fn check_log_ends(state: &MasterState, ends: &LogEnds) -> Vec<HealthReason> {
     let sole_copies = state.groups.values().filter_map(|group| {
         let (witness, witness_node) = voters(group, true).next()?;
-        let end = ends.get(&witness)?;
+        let end = ends.get(&witness).unwrap_or(&u64::MAX);
         let (_, holder) = voters(group, false).max_by_key(|(id, _)| ends.get(id))?;
         voters(group, false)
             .any(|(id, _)| ends.get(&id) < Some(end))

@@ -11,6 +11,7 @@ use polyfs_schema::time::Instant;
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_voter_count};
 use super::volume_health::{lacks_domains, nodes_needed, volume_names};
 use super::{Controller, Liveness, abridged};
+use crate::domains::Topology;
 use crate::entry::{Entry, Role};
 use crate::operator::Order;
 use crate::settings;
@@ -173,8 +174,10 @@ impl Survey<'_> {
         let others = self.nodes.iter().filter(|info| info.id != node);
         let usable = others.filter(|info| info.is_usable);
         let (witnesses, storage): (Vec<_>, Vec<_>) = usable.partition(|info| info.is_witness);
-        // One witness stands in for a third storage node, and for no other.
-        let others = storage.len() + usize::from(storage.len() <= 2 && !witnesses.is_empty());
+        // One witness stands in for a third storage machine, and for no other.
+        let machines = Topology::new(storage.iter().map(|info| info.domain)).machines;
+        let stands_in = storage.len() == machines && machines <= 2 && !witnesses.is_empty();
+        let others = storage.len() + usize::from(stands_in);
         let replicas = self.settings.replicas;
         (others < replicas).then_some(match others {
             ..3 => RefusalReason::NoRedundancy {

@@ -396,9 +396,12 @@ fn may_be_replaced(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSur
     should_replace(info, leader, held) || held.fault.is_some() && others * 2 > leader.voter_count()
 }
 
-/// P10: whether the other live, caught-up voters form a quorum.
+/// P10: whether the other live, caught-up voters form a quorum. A witness has no pages, so a storage replica beside one may be
+/// all that can repair the other.
 fn can_spare(info: &GroupSurvey<'_>, leader: Leader<'_>, replica: ReplicaId) -> bool {
     let others = info.replicas.iter().filter(|held| held.replica != replica);
     let healthy = others.filter(|held| held.votes() && held.is_caught_up && held.serves());
-    healthy.count() * 2 > leader.voter_count()
+    let is_witnessed = healthy.clone().any(|held| held.replica.is_witness());
+    let counted = healthy.filter(|held| !is_witnessed || held.fault.is_none());
+    counted.count() * 2 > leader.voter_count()
 }

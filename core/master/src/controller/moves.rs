@@ -113,6 +113,7 @@ impl Survey<'_> {
                 is_size_known: info.is_size_known(),
                 tier: self.tier_index(info.goal),
                 is_data: info.goal.members != Members::Any,
+                stranded: info.stranded_copy(),
                 prefers_ssd: info.goal.prefers_ssd,
                 is_young: is_young && info.goal.pool.is_none(),
                 is_movable: info.is_settled()

@@ -105,6 +105,13 @@ impl Survey<'_> {
 }
 
 impl GroupSurvey<'_> {
+    /// The site of a full replica on a witness, if the group already has a witness replica. It must move to a storage node.
+    pub(super) fn stranded_copy(&self) -> Option<usize> {
+        let held = || self.replicas.iter();
+        held().find(|it| it.replica.is_witness() && !it.is_misfit)?;
+        held().find(|it| it.is_misfit).map(|it| it.site)
+    }
+
     /// Whether the voters may change to these now. Beside a witness, both others must be current: a departing voter may
     /// have the only second copy.
     pub(super) fn may_get_voters(&self, voters: &BTreeSet<ReplicaId>) -> bool {
@@ -134,8 +141,8 @@ impl Plan<'_, '_> {
             .groups
             .iter()
             .filter_map(|info| {
-                let held = info.replicas.iter().find(|it| it.is_misfit)?;
-                self.may_replace(info, held).then_some((info, held))
+                let mut misfits = info.replicas.iter().filter(|it| it.is_misfit);
+                Some((info, misfits.find(|it| self.may_replace(info, it))?))
             })
             .peekable();
         if misfits.peek().is_none() || !survey.has_all_heartbeats() {
@@ -157,7 +164,8 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Whether the other two voters are healthy storage replicas, and the node can get the successor.
+    /// Whether the other two voters are healthy storage replicas, and the node can get the successor. If two nodes have
+    /// swapped their roles, the witness replica goes first.
     fn may_replace(&self, info: &GroupSurvey<'_>, misfit: &ReplicaSurvey<'_>) -> bool {
         let survey = self.survey;
         let others = info
@@ -169,7 +177,8 @@ impl Plan<'_, '_> {
         };
         let is_healthy = |it: &ReplicaSurvey<'_>| {
             it.is_caught_up
-                && !(it.is_misfit || it.replica.is_witness() || it.is_blocked || it.fault.is_some())
+                && (!it.is_misfit || misfit.replica.is_witness())
+                && !(it.replica.is_witness() || it.is_blocked || it.fault.is_some())
                 && !survey.is_lagging(it)
                 && it.is_alive()
                 && survey.controller.silence(survey.now, it.node) <= SILENCE_MAX

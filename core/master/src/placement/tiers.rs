@@ -64,7 +64,8 @@ impl Layout {
     pub(crate) fn match_disks(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];
         let fits = |shift: PlannedMove| self.keeps_margin(shift.to, known.bytes);
-        let into_tier = self.find_move(group, |from| !self.is_in_tier(group, from), fits);
+        let is_misplaced = |from| !self.is_in_tier(group, from) || known.stranded == Some(from);
+        let into_tier = self.find_move(group, is_misplaced, fits);
         if into_tier.is_some() || !known.prefers_ssd {
             return into_tier;
         }

@@ -167,6 +167,71 @@ fn the_flag_costs_no_copy_that_is_needed() {
 }
 
 #[test]
+fn a_witness_and_a_storage_node_swap_their_roles() {
+    let mut world = witnessed(7);
+    copy_only::start(&mut world, 3, 2, false);
+    start_witness(&mut world, 2, 2);
+    world.run(400);
+    expect(&mut world, "1 2w 3");
+    assert_ok(&mut world);
+}
+
+#[test]
+fn the_copies_of_a_second_witness_move_to_a_new_storage_node() {
+    let mut world = witnessed(8);
+    start_witness(&mut world, 2, 2);
+    join(&mut world, 4);
+    expect(&mut world, "1 3w 4");
+    assert_ok(&mut world);
+}
+
+/// Each may have the only intact copy of a page.
+#[test]
+fn a_suspect_replica_is_replaced_only_from_a_sound_one() {
+    for (poisoned, remaining) in [(&[1][..], 0), (&[1, 2], 2)] {
+        let mut world = witnessed(9);
+        poisoned.iter().for_each(|it| world.poison(NodeId(*it)));
+        world.run(1500);
+        for group in data_regions(&world) {
+            let suspects = world.voters(group).intersection(&world.suspect).count();
+            assert_eq!(
+                (voters(&world, group).as_str(), suspects),
+                ("1 2 3w", remaining)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_drain_that_leaves_both_copies_on_one_machine_is_refused() {
+    let mut world = stable(10, 3);
+    let second_disk = world.state.nodes.get_mut(&NodeId(3));
+    second_disk.expect("it joined").address = "1:2".into();
+    start_witness(&mut world, 4, 1);
+    world.run(400);
+    assert!(world.drain(2, false).is_err());
+    assert_eq!(world.drain(3, false), Ok(String::new()));
+}
+
+#[test]
+fn ok_needs_the_end_of_the_witness_log_on_both_storage_nodes() {
+    let world = witnessed(11);
+    let reasons = |witness: Option<u64>, second: u64| {
+        let ends = world.created.iter().filter_map(|(id, (_, node))| {
+            Some((
+                *id,
+                [Some(9), Some(second), witness][usize::try_from(node.0 - 1).ok()?]?,
+            ))
+        });
+        crate::witnesses::check_log_ends(&world.state, &ends.collect()).len()
+    };
+    assert_eq!(
+        [reasons(Some(8), 8), reasons(Some(9), 8), reasons(None, 8)],
+        [0, 1, 1]
+    );
+}
+
+#[test]
 fn two_machines_with_two_disks_each_have_one_copy_each() {
     let mut world = stable(6, 4);
     for (node, address) in [(3, "1:2"), (4, "2:2")] {
