@@ -55,6 +55,13 @@ impl HostRole {
         }
     }
 
+    /// This role if a node with `flags` has it, and otherwise the role that it has.
+    fn given(self, flags: &[String]) -> Self {
+        let is_set = |role: &Self| flags.iter().any(|it| Some(it.as_str()) == role.flag());
+        let mut flagged = [self, Self::Witness, Self::CopyOnly].into_iter();
+        flagged.find(is_set).unwrap_or(Self::Storage)
+    }
+
     /// The role after one step towards `wanted`. Only a copy-only node is drained or undrained, so that a restart comes
     /// between that and any change of its votes.
     const fn towards(self, wanted: Self) -> Self {
@@ -77,7 +84,10 @@ pub async fn apply(
     let Some(host) = settings.address else {
         return Ok(());
     };
-    let current = HostRole::parse(dir.read(Entry::Role)?.as_deref())?;
+    let recorded = HostRole::parse(dir.read(Entry::Role)?.as_deref())?;
+    // A step that still waits for its restart is checked again: another host may have changed meanwhile.
+    let saved = Settings::load(dir).ok().filter(|it| it.address.is_some());
+    let current = saved.map_or(recorded, |it| recorded.given(&it.node_flags));
     let next = match HostRole::parse(label) {
         Ok(wanted) if dir.has_joined() => step(dir, host, current, wanted).await,
         // Only a storage node can start a cluster. It takes its role once others have joined.
@@ -86,7 +96,7 @@ pub async fn apply(
     };
     checks.record(CHECK, &next);
     let role = next.unwrap_or(current);
-    if role != current {
+    if role != recorded {
         tracing::info!(role = role.name(), "this host changes its role");
         dir.write(Entry::Role, role.name())?;
     }
@@ -144,15 +154,23 @@ fn check(status: &Status, host: IpAddr, current: HostRole, next: HostRole) -> Re
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::fs;
+    use std::path::PathBuf;
+
+    use serde_json::{Value, json};
 
     use super::HostRole::{CopyOnly, Mounts, Storage, Witness};
     use super::*;
+    use crate::host_dir::replace;
 
     const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 0));
 
     /// A cluster whose first host is [`HOST`]. Each host has two nodes, and a digit stands for a dead storage host.
     fn status(hosts: &str, level: u16) -> Status {
+        serde_json::from_value(status_json(hosts, level)).unwrap()
+    }
+
+    fn status_json(hosts: &str, level: u16) -> Value {
         let nodes = hosts.chars().enumerate().flat_map(|(host, kind)| {
             [7791, 7792].map(|port| {
                 json!({
@@ -162,11 +180,106 @@ mod tests {
                 })
             })
         });
-        let status = json!({
+        json!({
             "health": "ok", "why": [], "nodes": Vec::from_iter(nodes),
             "regions": {"under_replicated": 0}, "feature_level": {"current": level},
-        });
-        serde_json::from_value(status).unwrap()
+        })
+    }
+
+    /// A host that has joined, and whose `polyfs` records its commands.
+    struct Host {
+        _temporary: tempfile::TempDir,
+        dir: HostDir,
+    }
+
+    impl Host {
+        async fn new() -> Self {
+            let temporary = tempfile::tempdir().unwrap();
+            let dir = HostDir::new(temporary.path());
+            let script = "#!/bin/sh\ncd ${0%/*}; case $1 in status) cat status;; *) echo $@ >>commands;; esac";
+            replace(&dir.path(Entry::Binary), script.as_bytes(), 0o700).unwrap();
+            dir.write(Entry::Joined, "").unwrap();
+            Self::settings().save(&dir).unwrap();
+            let host = Self {
+                _temporary: temporary,
+                dir,
+            };
+            host.set_cluster("s");
+            // A child that another test has just forked may still have the script open for writing.
+            for _ in 0..1000 {
+                if Status::fetch(&host.dir).await.is_ok() {
+                    break;
+                }
+            }
+            host
+        }
+
+        fn settings() -> Settings {
+            Settings {
+                address: Some(HOST),
+                ..Settings::default()
+            }
+        }
+
+        fn beside_binary(&self, name: &str) -> PathBuf {
+            self.dir.path(Entry::Binary).with_file_name(name)
+        }
+
+        fn set_cluster(&self, hosts: &str) {
+            fs::write(
+                self.beside_binary("status"),
+                status_json(hosts, 11).to_string(),
+            )
+            .unwrap();
+        }
+
+        /// One round of the agent. Returns the wanted flags, and the commands that it ran.
+        async fn reconcile(&self, hosts: &str, label: &str, may_restart: bool) -> String {
+            self.set_cluster(hosts);
+            fs::write(self.beside_binary("commands"), "").unwrap();
+            let mut settings = Self::settings();
+            let applied = apply(&self.dir, Some(label), &Checks::default(), &mut settings).await;
+            applied.unwrap();
+            if may_restart {
+                settings.save(&self.dir).unwrap();
+            }
+            let commands = fs::read_to_string(self.beside_binary("commands")).unwrap();
+            let flags = settings.node_flags.iter().map(String::as_str);
+            Vec::from_iter(flags.chain(commands.lines())).join(", ")
+        }
+    }
+
+    #[tokio::test]
+    async fn a_host_is_drained_only_after_its_restart_and_fills_again_without_its_label() {
+        let host = Host::new().await;
+        for (hosts, label, may_restart, expected) in [
+            ("ssw", "mounts", true, ""),
+            ("sssw", "mounts", false, "--copy-only"),
+            ("sssw", "mounts", true, "--copy-only"),
+            (
+                "cssw",
+                "mounts",
+                true,
+                "--copy-only, node drain 1, node drain 0",
+            ),
+            ("cssw", "mounts", true, "--copy-only"),
+            (
+                "cssw",
+                "",
+                true,
+                "--copy-only, node undrain 1, node undrain 0",
+            ),
+            ("cssw", "", true, ""),
+        ] {
+            assert_eq!(host.reconcile(hosts, label, may_restart).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_waiting_change_is_refused_once_another_host_has_made_its_own() {
+        let host = Host::new().await;
+        assert_eq!(host.reconcile("sss", "witness", false).await, "--witness");
+        assert_eq!(host.reconcile("ssw", "witness", true).await, "");
     }
 
     #[test]

@@ -13,10 +13,12 @@ pub(super) const LABEL: &str = "polyfs.role";
 /// The master refuses a large report. No role is this long.
 const VALUE_CHARS_MAX: usize = 32;
 
-/// A manager's notes for the labelled nodes.
+/// A manager's notes. A running node without a label gets an empty one, since another swarm's reports do not name it either.
 pub(super) async fn notes(docker: &Docker) -> Result<Vec<HostProblem>> {
     let notes = docker.nodes().await?.into_iter().filter_map(|node| {
-        let role = node.spec.labels.get(LABEL)?.chars().take(VALUE_CHARS_MAX);
+        let label = node.spec.labels.get(LABEL).map(String::as_str);
+        let role = label.or(node.is_ready().then_some(""))?;
+        let role = role.chars().take(VALUE_CHARS_MAX);
         Some(HostProblem::RoleLabel {
             role: role.collect(),
             orchestrator_id: node.id,
@@ -26,7 +28,7 @@ pub(super) async fn notes(docker: &Docker) -> Result<Vec<HostProblem>> {
 }
 
 /// Saves the label of the host with the report `own`, given the cluster's `reports`, oldest first. The saved one stays while
-/// no manager can list the nodes.
+/// no manager names the host.
 ///
 /// # Errors
 /// If the host directory is not writable.
@@ -35,57 +37,65 @@ pub fn save_role_label(
     own: &HostReport,
     reports: &[(Reporter, HostReport)],
 ) -> Result<()> {
-    let mut reports = reports.iter().map(|(_, report)| report);
-    let Some(newest) = reports.rfind(|it| it.missing_agents.is_some()) else {
-        return Ok(());
-    };
-    let label = newest.problems.iter().find_map(|note| match note {
+    let mut notes = reports
+        .iter()
+        .flat_map(|(_, report)| &report.problems)
+        .rev();
+    let label = notes.find_map(|note| match note {
         HostProblem::RoleLabel {
             orchestrator_id,
             role,
-        } => (own.orchestrator_id.as_ref() == Some(orchestrator_id)).then_some(role),
+        } => (own.orchestrator_id.as_ref() == Some(orchestrator_id)).then_some(role.as_str()),
         _ => None,
     });
     match label {
+        None => Ok(()),
+        Some("") => dir.remove(Entry::RoleLabel),
         Some(role) => dir.write(Entry::RoleLabel, role),
-        None => dir.remove(Entry::RoleLabel),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::engine::fake;
 
-    #[tokio::test]
-    async fn a_worker_follows_the_newest_manager_that_lists_the_nodes() {
-        let nodes = json!([{"ID": "a"}, {"ID": "pi", "Spec": {"Labels": {LABEL: "witness"}}}]);
-        let (temporary, docker) = fake::engine([("/nodes", nodes)]).await;
-        let dir = HostDir::new(temporary.path());
-        let manager = |problems, lists_nodes: bool| {
-            let report = HostReport {
-                problems,
-                missing_agents: lists_nodes.then(Vec::new),
-                ..HostReport::default()
-            };
-            (Reporter::Agent("manager".into()), report)
+    async fn manager(nodes: Value) -> (Reporter, HostReport) {
+        let (_temporary, docker) = fake::engine([("/nodes", nodes)]).await;
+        let report = HostReport {
+            problems: notes(&docker).await.unwrap(),
+            ..HostReport::default()
         };
-        let label_after = |id: &str, reports: &[_]| {
+        (Reporter::Agent("manager".into()), report)
+    }
+
+    #[tokio::test]
+    async fn a_worker_follows_the_newest_manager_of_its_own_swarm() {
+        let ready = |id| json!({"ID": id, "Status": {"State": "ready"}});
+        let witness = json!({"ID": "pi", "Spec": {"Labels": {LABEL: "witness"}}});
+        let labelled = manager(json!([ready("server"), witness])).await;
+        let unlabelled = manager(json!([ready("server"), ready("pi")])).await;
+        let other_swarm = manager(json!([ready("other")])).await;
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = HostDir::new(temporary.path());
+        for (id, reports, label) in [
+            ("server", vec![&labelled], None),
+            (
+                "pi",
+                vec![&unlabelled, &labelled, &other_swarm],
+                Some("witness"),
+            ),
+            ("pi", vec![&other_swarm], Some("witness")),
+            ("pi", vec![&labelled, &unlabelled], None),
+        ] {
             let own = HostReport {
                 orchestrator_id: Some(id.into()),
                 ..HostReport::default()
             };
-            save_role_label(&dir, &own, reports).unwrap();
-            dir.read(Entry::RoleLabel).unwrap()
-        };
-        let labelled = [manager(notes(&docker).await.unwrap(), true)];
-        assert_eq!(label_after("a", &labelled), None);
-        assert_eq!(label_after("pi", &labelled).as_deref(), Some("witness"));
-        let leaderless = [manager(Vec::new(), false)];
-        assert_eq!(label_after("pi", &leaderless).as_deref(), Some("witness"));
-        let removed = [labelled[0].clone(), manager(Vec::new(), true)];
-        assert_eq!(label_after("pi", &removed), None);
+            save_role_label(&dir, &own, &Vec::from_iter(reports.into_iter().cloned())).unwrap();
+            assert_eq!(dir.read(Entry::RoleLabel).unwrap().as_deref(), label);
+        }
     }
 }
