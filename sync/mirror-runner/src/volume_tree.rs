@@ -14,7 +14,8 @@ use polyfs_mirror::{
 use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewInode, SetAttr};
 use polyfs_schema::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, OpenFlags, RenameMode, Reply};
+use polyfs_schema::vfs::{Call, FsStats, OpenFlags, RenameMode, Reply};
+use polyfs_schema::volume::Quota;
 use polyfs_transfer::volume::Admission;
 use polyfs_transfer::volume::session::{OpenFile, unexpected};
 
@@ -531,14 +532,9 @@ impl Remote for VolumeTree {
         let Reply::Stats(stats) = self.live.call(Call::StatFs)? else {
             return Err(unexpected());
         };
-        let mut space = Space::new(stats.bytes_free, stats.bytes_total);
-        let quota = self
-            .live
-            .client
-            .volume_stats()
-            .and_then(|it| it.quota.files);
-        space.files = quota.map(|files| (files.saturating_sub(stats.inodes_used), files));
-        Ok(Some(space))
+        let client = &self.live.client;
+        let quota = client.volume_stats().map(|it| it.quota).unwrap_or_default();
+        Ok(Some(space_of(stats, quota, client.writable_bytes())))
     }
 
     /// Content is durable once it is written. Names may be deferred, and any fsync commits all of them.
@@ -554,5 +550,34 @@ impl Remote for VolumeTree {
             return Err(io::Error::other("the volume could not save some changes"));
         }
         Ok(())
+    }
+}
+
+/// One full disk of three leaves statfs no free space. Writes still succeed, so the trash need not give way.
+fn space_of(stats: FsStats, quota: Quota, writable_bytes: Option<u64>) -> Space {
+    let free = writable_bytes.filter(|_| quota.bytes.is_none());
+    let free = free.unwrap_or(stats.bytes_free);
+    let used = stats.bytes_total.saturating_sub(stats.bytes_free);
+    Space {
+        files: (quota.files).map(|files| (files.saturating_sub(stats.inodes_used), files)),
+        ..Space::new(free, used.saturating_add(free))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quota_or_a_quorum_of_full_disks_leaves_no_space() {
+        let stats = FsStats {
+            bytes_total: 700,
+            bytes_free: 0,
+            inodes_used: 1,
+        };
+        let space = |bytes, writable| space_of(stats, Quota { bytes, files: None }, writable);
+        assert_eq!(space(None, Some(9_000)), Space::new(9_000, 9_700));
+        assert_eq!(space(Some(700), Some(9_000)), Space::new(0, 700));
+        assert_eq!(space(None, None), Space::new(0, 700));
     }
 }
