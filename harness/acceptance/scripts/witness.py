@@ -6,25 +6,29 @@ It runs as testkit/cluster.py describes.
 import errno
 import os
 import random
+import re
 import shutil
+import statistics
+import time
 from pathlib import Path
 from typing import Any
 
 from backups import MIB, assert_restores, backup, listing
 from testkit.checks import fails, passed
-from testkit.cluster import Cluster, main, mount_at, polyfs, run
-from testkit.commands import Process, kill, sh, stop
+from testkit.cluster import BINARY, SIZES, Cluster, main, mount_at, polyfs, run, until
+from testkit.commands import Process, kill, sh, spawn, stop
 from testkit.trees import Tree
 
 DATA = random.randbytes(4 * MIB)
 WITNESS = 2
+INLINE_BYTES = 32 << 10
 
 
 class WitnessedCluster(Cluster):
     """The third machine is small, and joins last."""
 
-    def __init__(self) -> None:
-        self.roles = ["", "", "--capacity 300MiB --witness"]
+    def __init__(self, third: str = "--capacity 300MiB --witness") -> None:
+        self.roles = ["", "", third]
         super().__init__(1)
         for number in (1, WITNESS):
             self.nodes.append(self.start_node(number))
@@ -53,9 +57,9 @@ class WitnessedCluster(Cluster):
         self.wait_until_ok()
 
 
-def save(tree: Tree, name: str) -> None:
+def save(tree: Tree, name: str, content: bytes = DATA) -> None:
     with open(tree.root / name, "wb") as file:
-        file.write(DATA)
+        file.write(content)
         file.flush()
         os.fsync(file.fileno())
 
@@ -105,7 +109,35 @@ def check_service() -> None:
     passed("it becomes a witness again")
 
 
+def recover_missed_append() -> None:
+    """The survivor has caught up its metadata, and a chmod has hidden the write. Only the witness's log shows what it lacks."""
+    cluster = WitnessedCluster()
+    tree = cluster.mount("default")
+    save(tree, "log", DATA[:100_000])
+    cluster.wait_until_ok()
+    kill(cluster.nodes[1])
+    with open(tree.root / "log", "ab", buffering=0) as file:
+        file.write(DATA[:100_000])
+        os.fsync(file.fileno())
+    (tree.root / "log").chmod(0o600)
+    cluster.unmount("default")
+    kill(cluster.nodes[0])
+    cluster.nodes[1] = cluster.start_node(1)
+    # That commits in the metadata region, so the node has caught up with the witness there.
+    until("a volume is created", lambda: polyfs("volume create later", None).returncode == 0)
+    kill(*cluster.nodes[1:])
+    run("recover --data c1/n2 c1/n1 --yes")
+    cluster.nodes = [cluster.start_node(number) for number in (1, WITNESS)]
+    cluster.wait(lambda it: it["volumes"])
+    with open(cluster.mount("default").root / "log", "rb", buffering=0) as file:
+        assert os.pread(file.fileno(), 4096, 0) == DATA[:4096]
+        fails(errno.EIO, os.pread, file.fileno(), 4096, 150_000)
+    passed("an append that only the lost node had gives EIO, not zeros")
+    cluster.destroy()
+
+
 def check_rescue() -> None:
+    recover_missed_append()
     cluster = WitnessedCluster()
     tree = cluster.mount("default")
     save(tree, "large")
@@ -148,5 +180,132 @@ def check_rescue() -> None:
     passed("refusals")
 
 
+def problems() -> dict[str, Any]:
+    return {it["code"]: it for it in polyfs.json("status")["problems"]}
+
+
+def third_node() -> Any:
+    return polyfs.json("status")["nodes"][WITNESS]
+
+
+def fill_small_disk(cluster: WitnessedCluster) -> Tree:
+    """Returns the volume of another application."""
+    bulk, other = cluster.create("bulk"), cluster.create("other")
+    save(other, "before")
+    assert "--witness" in str(problems()["small_disk"])
+    until("df offers only the small disk", lambda: 240 * MIB < shutil.disk_usage(bulk.root).free <= 252 * MIB)
+    save(bulk, "fits", DATA * 56)
+    cluster.wait_until_ok()
+    passed("status names the small disk while it is empty, and nine tenths of what df offers are fully replicated")
+
+    save(bulk, "beyond", DATA * 12)
+    cluster.wait(lambda it: it["health"] == "degraded" and "disk_full" in it["codes"])
+    until("df offers the other volume nothing", lambda: shutil.disk_usage(other.root).free == 0)
+    save(other, "beside")
+    polyfs("node ok-to-stop n1", 1)
+    passed("a write beyond that shows in status, in ok-to-stop and in every volume's df")
+
+    cluster.restart(WITNESS, "--witness")
+    assert not {"small_disk", "disk_full"} & problems().keys()
+    kill(cluster.nodes[0])
+    save(other, "after")
+    assert [other.get(it) for it in ("before", "beside", "after")] == [DATA] * 3
+    cluster.nodes[0] = cluster.start_node(0)
+    cluster.wait_until_ok()
+    passed("as a witness, the small machine lets a server stop")
+    return other
+
+
+def fill_witness(cluster: WitnessedCluster, tree: Tree) -> None:
+    def save_inline(name: str, count: int) -> None:
+        for number in range(count):
+            save(tree, f"{name}-{number}", random.randbytes(INLINE_BYTES))
+
+    save_inline("early", 400)
+    until("inline files count as used", lambda: third_node()["used_bytes"] >= 400 * INLINE_BYTES)
+    # Another program takes the place of a great many such files.
+    with open("c1/n2/other-program", "wb", buffering=0) as file:
+        while "node_nearly_full" not in problems():
+            node = third_node()
+            free = node["capacity_bytes"] - node["used_bytes"]
+            file.write(bytes(max(free - node["used_bytes"] // 12, 0) // 2))
+            time.sleep(1.5)
+        assert third_node()["capacity_bytes"] > third_node()["used_bytes"]
+        passed("status warns before a witness is full")
+        file.write(bytes(shutil.disk_usage("c1/n2").free))
+    save_inline("late", 50)
+    cluster.wait(lambda it: it["health"] == "degraded" and "disk_full" in it["codes"])
+    save(tree, "large")
+    with open(tree.root / "large", "r+b", buffering=0) as database:
+        kill(cluster.nodes[0])
+        database.write(DATA[:MIB])
+        os.fsync(database.fileno())
+    cluster.nodes[0] = cluster.start_node(0)
+    os.unlink("c1/n2/other-program")
+    cluster.wait_until_ok()
+    passed("a full witness degrades the cluster, fails no write, and still votes for overwrites")
+
+
+def check_space() -> None:
+    sh("mkdir -p c1/n2; mount -t tmpfs -o size=900M none c1/n2")
+    cluster = WitnessedCluster("--capacity 256MiB")
+    fill_witness(cluster, fill_small_disk(cluster))
+
+
+class TcpCluster(Cluster):
+    """Each node runs as another user, so that nothing connects to it by a Unix socket."""
+
+    def __init__(self, net: int, third: str) -> None:
+        self.third = third
+        super().__init__(net, 3)
+
+    def start_node(self, number: int) -> Process:
+        data, user = f"c{self.net}/n{number}", 60_000 + number
+        sh(f"install -d -o {user} {data}")
+        words = f"node --data {data} --listen 127.0.{self.net}.{number + 2} {self.third * (number == WITNESS)}"
+        return spawn("setpriv", "--reuid", user, BINARY, *words.split())
+
+
+def traffic_bytes(owner: str = "") -> int:
+    """What the open sockets of an owner have sent and received, with the headers of IP and TCP."""
+    sockets = [it for it in sh("ss -HOtinp").splitlines() if owner in it]
+    counters = re.findall(r"\b(bytes_sent|bytes_received|segs_out|segs_in):(\d+)", " ".join(sockets))
+    return sum(int(value) * (52 if name.startswith("segs") else 1) for name, value in counters)
+
+
+def commit_millis(*trees: Tree) -> list[float]:
+    """The median time of a synced overwrite of a page. The volumes take turns, so other load slows them alike."""
+    times: dict[int, list[float]] = {}
+    for tree in trees:
+        save(tree, "pages")
+        times[os.open(tree.root / "pages", os.O_WRONLY)] = []
+    for number in range(1000):
+        for file, own in times.items():
+            began = time.monotonic()
+            os.pwrite(file, DATA[:4096], number * 4096)
+            os.fdatasync(file)
+            own.append(time.monotonic() - began)
+    return [1000 * statistics.median(it) for it in times.values()]
+
+
+def check_costs() -> None:
+    cluster = TcpCluster(1, "--witness")
+    tree, witness = cluster.create("witnessed"), cluster.nodes[WITNESS]
+    for number in range(int(SIZES[0]) // 100):
+        save(tree, f"large-{number}", DATA[:4_000_000] * 25)
+    cluster.wait(lambda it: it["health"] == "ok")
+    disk = int(sh("du -sB1 c1/n2").split()[0]) / 1e6
+    memory = int(sh(f"grep VmHWM /proc/{witness.pid}/status").split()[1]) * 1024 / 1e6
+    # All sockets together count each byte twice.
+    own, total = traffic_bytes(f"pid={witness.pid},"), traffic_bytes() / 2
+    assert own > 0 and total > 2e6 * int(SIZES[0]), (own, total)
+    share = 100 * own / total
+    print(f"figure witness: {disk:.0f} MB of disk, {memory:.0f} MB of memory, {share:.2f}% of the traffic")
+    beside, full = commit_millis(tree, TcpCluster(2, "").create("full"))
+    print(f"figure commit: {beside:.2f} ms, and {full:.2f} ms with three storage nodes")
+    assert disk < 200 and memory < 100 and share < 2, (disk, memory, share)
+    passed("the witness's disk, memory and traffic")
+
+
 if __name__ == "__main__":
-    main(check_service, check_rescue)
+    main(check_service, check_rescue, check_space, check_costs)

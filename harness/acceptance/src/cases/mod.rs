@@ -330,6 +330,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &scripted::POLICY_COPY_ONLY,
     &scripted::WITNESS_SERVICE,
     &scripted::WITNESS_RESCUE,
+    &scripted::WITNESS_SPACE,
+    &scripted::WITNESS_COSTS,
     &scripted::POLICY_CHURN,
     &scripted::COPY_KILLS,
     &scripted::COPY_OUTAGE,

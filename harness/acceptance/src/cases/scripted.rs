@@ -184,6 +184,10 @@ table! {
             "two storage nodes and a witness serve without any one of them, and scrub, back up and change roles";
         WITNESS_RESCUE = "witness-rescue", 900, "witness.py rescue",
             "stale mounts, salvage and recover work beside a witness, and an older cluster refuses one";
+        WITNESS_SPACE = "witness-space", 900, "witness.py space",
+            "df and status show a small third disk before and after it fills, and inline files that fill a witness";
+        WITNESS_COSTS = "witness-costs", 1800, "witness.py costs 1000",
+            "beside 1 GB of large files, a witness takes under 200 MB of disk, 100 MB of memory and 2% of the traffic";
         POLICY_CHURN = "policy-churn", 1800, "policies.py churn 1000",
             "creating and deleting 1,000 local volumes leaves no region behind";
         COPY_COMMANDS = "copy-commands", 900, "volume_copies.py commands",
