@@ -138,6 +138,7 @@ mod tests {
             (1000, 6, at(5), true),
             (1001, 900, behind(5), true),
             (60_000, 1000, behind(10), true),
+            (60_500, 1050, behind(500), true),
             (61_000, 1100, behind(1000), true),
             (61_100, 1110, behind(1099), true),
             (61_200, 1120, behind(1100), false),

@@ -137,11 +137,11 @@ messages! {
         DataUnreadable { volumes: List<Name>, regions: List<GroupId> } = "data_unreadable",
             "calls on {volumes} have failed because data is missing from {regions}: `polyfs fsck` names the files";
         SoleCopy { count: usize, node: NodeId, address: String, witness: NodeId } = "sole_copy",
-            "new data of {count} regions is only on the disk of node {node} at {address}: keep it and the witness {witness} running until the other storage node has caught up";
+            "beside the witness {witness}, new data of {count} regions is only on the disk of node {node} at {address}: keep both running until the other storage node has caught up";
         RolesChanging { nodes: List<NodeId> } = "roles_changing",
             "the replicas on {nodes} do not match the use of --witness there yet: if this lasts, start the missing nodes, free space, or add a storage node";
         SmallDisk { node: NodeId, address: String, mebibytes: u64, others: u64 } = "small_disk",
-            "node {node} at {address} has a capacity of only {mebibytes} MiB, which limits the space of the cluster, although the other disks could hold {others} MiB: give it a larger disk, or if two other machines store data, restart it with --witness";
+            "the other disks could hold {others} MiB, but the space of the cluster is limited to the {mebibytes} MiB of node {node} at {address}: give it a larger disk, or if two other machines store data, restart it with --witness";
         NoElection = "no_election", "all nodes respond, but they have elected no master: check their disks, load and links, and read their logs";
     }
 }
