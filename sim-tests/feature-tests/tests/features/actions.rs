@@ -22,7 +22,7 @@ use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
     appends, backup, copies, copy_only, courtesy, database, default_metadata, dormancy, exclusive,
     import, locks, lost_pool, maintenance, notifications, occupants, outage, pools, reused_names,
-    takeover, task_claims, walk,
+    takeover, task_claims, walk, witness,
 };
 
 /// These bound the cost of a run.
@@ -34,7 +34,7 @@ pub(super) const REGION_SIZE_NEVER: u64 = 1 << 30;
 pub(super) struct Action {
     pub(super) name: &'static str,
     /// `None` for an action of every run.
-    feature: Option<Feature>,
+    pub(super) feature: Option<Feature>,
     /// How often it runs in the main phase.
     times: usize,
     /// How often it runs while a node is down, before the quorum is lost.
@@ -111,6 +111,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     takeover::replace,      Some(Feature::Courtesy),  1, 0, false;
     copies::rename,         Some(Feature::Copies),    1, 0, true;
     copies::replace,        Some(Feature::Copies),    1, 0, true;
+    witness::convert,       Some(Feature::Witness),   1, 0, false;
     copy_only::convert,     Some(Feature::CopyOnlyNodes), 1, 0, false;
     notifications::follow,  Some(Feature::Notifications), 2, 0, true;
     task_claims::start_task, Some(Feature::TaskClaims), 2, 0, false;

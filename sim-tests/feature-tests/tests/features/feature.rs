@@ -54,6 +54,7 @@ pub(super) enum Feature {
     Replicated,
     SnapshotGroups,
     Webhook,
+    Witness,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -106,6 +107,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Replicated, 50),
     (Feature::SnapshotGroups, 35),
     (Feature::Webhook, 25),
+    (Feature::Witness, 50),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -379,6 +381,14 @@ pub(super) const MARKS: &Table = &[
             "copy-only node absent",
             "copy-only node held copies",
             "copy-only voter failed",
+        ],
+    ),
+    (
+        "witnesses",
+        &[
+            "witness beside two storage nodes",
+            "witness beside three storage nodes",
+            "storage node destroyed beside a witness",
         ],
     ),
     ("default metadata", &["volume deferred by default"]),

@@ -54,6 +54,7 @@ mod unwritten;
 mod voters;
 mod walk;
 mod webhook;
+mod witness;
 mod workload;
 
 use polyfs_model::marks::Marks;
