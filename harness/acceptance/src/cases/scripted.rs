@@ -318,6 +318,8 @@ table! {
             "three nodes: an unmounted disk is refused, and a drain waits until a wiped node's two disks are refilled";
         KUBERNETES_MANAGED = "kubernetes-managed", 1800, "kubernetes_managed.py managed",
             "four nodes: critical pods have a quota, and a deleted node is rebuilt at once and may return";
+        KUBERNETES_ROLES = "kubernetes-roles", 1800, "kubernetes_roles.py roles",
+            "four nodes: role labels make a witness, and drain a node only once another can take its data";
         KUBERNETES_MANUAL = "kubernetes-manual", 1800, "kubernetes_manual.py manual",
             "three nodes: the manual's commands install, rotate the secret, remove a node and replace a host pod";
         KUBERNETES_HOSTS = "kubernetes-hosts", 1800, "kubernetes_hosts.py hosts",
@@ -342,6 +344,8 @@ table! {
             "replacing every manager bootstraps no second cluster, even while the first is down";
         SWARM_FAILOVER = "swarm-failover", 1800, "docker_failover.py failover",
             "three engines: PostgreSQL on an exclusive volume loses no commit when its host is partitioned, frozen or powered off";
+        SWARM_WITNESS = "swarm-witness", 2400, "docker_witness.py witness",
+            "two servers and a labelled witness: PostgreSQL loses no commit when each is powered off, or a server is replaced";
         SWARM_DEFAULTS = "swarm-defaults", 7200, "docker_defaults.py defaults",
             "three engines: four databases on volumes without options lose no commit through partitions, pauses, outages and redeploys";
         SWARM_MIRRORS = "swarm-mirrors", 1800, "docker_mirrors.py mirrors",
