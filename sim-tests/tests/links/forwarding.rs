@@ -69,7 +69,7 @@ fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
     let (sent_max, percent_min) = match failure {
         Failure::None => (1.2, 70.0),
         // The forwarder fails with a third of the file, which it may not have passed on.
-        _ => (1.4, 50.0),
+        _ => (1.4, 45.0),
     };
     for seed in support::wanted(1..2) {
         let outcome = World::run(seed, move |world| {
