@@ -53,8 +53,10 @@ OVERFLOW = 0x4000
 DELAYS: list[float] = []
 
 
-class SplitRenameError(Exception):
-    """A rename has arrived as a delete and a create, as it may if its two regions log it far apart."""
+def as_halves(event: str) -> str:
+    """A rename between two regions may arrive as a delete and a create, in either order."""
+    kind, _, path = event.partition(" ")
+    return {"from": "delete", "to": "create"}.get(kind, kind) + " " + path
 
 
 class Watcher:
@@ -82,17 +84,16 @@ class Watcher:
             data = data[16 + length :]
         return events
 
-    def wait(self, *wanted: str) -> list[str]:
+    def wait(self, *wanted: str, may_split: bool = False) -> list[str]:
         """Reads until these events have come, in this order. Returns all that came."""
         events: list[str] = []
         started = time.monotonic()
         while True:
             rest = iter(events)
-            if all(event in rest for event in wanted):
+            is_split = may_split and all(as_halves(it) in events for it in wanted)
+            if is_split or all(event in rest for event in wanted):
                 DELAYS.append(time.monotonic() - started)
                 return events
-            if any(it.startswith("to ") and f"create {it[3:]}" in events for it in wanted):
-                raise SplitRenameError(wanted, events)
             assert time.monotonic() - started < 60, (wanted, events)
             events += self.read(1)
 
@@ -118,6 +119,7 @@ def await_events(path: str, writable: str) -> None:
 
 
 def make_each_change(watcher: Watcher) -> None:
+    paired = 0
     for script, *wanted in (
         ("echo 1 >d/f", "create d/f", "modify d/f", "close d/f"),
         ("echo 2 >>d/f", "modify d/f", "close d/f"),
@@ -133,17 +135,17 @@ def make_each_change(watcher: Watcher) -> None:
         ("rmdir e/sub", "delete e/sub"),
         ("cat ../a/d/link; rm d/link", "delete d/link"),
     ):
-        watcher.expect(f"cd b; {script}", *wanted)
+        sh(f"cd b; {script}")
+        crosses = "mv " in script and script != "mv d/f d/g"
+        events = watcher.wait(*wanted, may_split=crosses)
+        paired += crosses and wanted[0] in events
+    assert paired, "no rename between directories arrived as one"
 
 
 def check_kinds() -> None:
     sh("mkdir b/d b/e; echo 1 >b/single")
     watcher = Watcher("a", "d", "e")
-    try:
-        make_each_change(watcher)
-    except SplitRenameError:
-        watcher.expect("rm -rf b/d/* b/e/* b/outside; mkdir b/d/end; rmdir b/d/end", "delete d/end")
-        make_each_change(watcher)
+    make_each_change(watcher)
     assert os.listdir("a/d") == ["symlink"] and not os.listdir("a/e")
     assert Path("a/outside").read_text() == "3\n"
     passed("each kind of change in a watched directory")
