@@ -39,7 +39,7 @@ def node(number: int, flags: str, prefix: str = "") -> Process:
         f"mount --bind hosts{number} /etc/hosts;"
         f" mount --bind boot{number} /proc/sys/kernel/random/boot_id;"
         f" exec {prefix} polyfs node --data n{number} --listen 127.0.0.1:700{number}"
-        f" --advertise h{number}:700{number} {flags}"
+        f" --advertise h{number}:700{number} --capacity 3GiB {flags}"
     )
     return start("unshare", "-m", "sh", "-ec", script)
 

@@ -274,7 +274,9 @@ def maintenance() -> None:
     os.environ["POLYFS_WAYPOINT"] = waypoint = "10.9.0.9"
     start(f"waypoint --listen {waypoint}")
     addresses = {1: "10.9.0.1", 2: "10.9.0.2", 3: "10.9.0.3", 4: "10.9.0.1:7792"}
-    words = {n: f"node --data {n}/data --listen {at}" for n, at in addresses.items()}
+    words = {
+        n: f"node --data {n}/data --listen {at} --capacity 1500MiB" for n, at in addresses.items()
+    }
     words[2] += f" --serve-waypoint --waypoint {waypoint},10.9.0.2"
     nodes = {number: start(words[number]) for number in words}
     start("mount m")
