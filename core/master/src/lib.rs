@@ -30,6 +30,7 @@ pub mod sessions;
 pub mod settings;
 pub mod snapshot;
 pub mod space;
+pub mod split_points;
 pub mod state;
 pub mod status;
 pub mod tasks;

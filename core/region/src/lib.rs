@@ -67,7 +67,6 @@ mod slot;
 pub mod snapshot;
 pub mod space;
 pub mod split;
-pub mod split_points;
 pub mod stale;
 mod step;
 mod tail_clears;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_master::split_points::PlaceLoads;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_region::erasure::sealed;
 use polyfs_region::space::SpaceCounter;
-use polyfs_region::split_points::PlaceLoads;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::records::key;

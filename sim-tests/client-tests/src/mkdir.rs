@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_region::split_points::PlaceLoads;
+use polyfs_master::split_points::PlaceLoads;
 use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::level::Level;

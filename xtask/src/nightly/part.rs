@@ -93,7 +93,9 @@ impl Part {
         match self {
             Self::Tests => minutes(75, ignored_tests::long),
             Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Replicated, 4_000)),
-            Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Replicated, 5_000)),
+            Self::Controller => minutes(5, |it| {
+                seeds::open(it, Floor::Controller, Replicated, 5_000)
+            }),
             Self::Scale => minutes(5, ignored_tests::scale),
             Self::Nodes => minutes(5, |it| seeds::open(it, Floor::Node, Replicated, 200)),
             Self::Clusters => minutes(20, |it| seeds::open(it, Floor::Cluster, Replicated, 500)),

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use polyfs_region::split_points::PlaceLoads;
+use polyfs_master::split_points::PlaceLoads;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::Place;
