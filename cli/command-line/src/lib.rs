@@ -237,7 +237,7 @@ pub struct Up {
     /// How many nodes to run, all in this process.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: u16,
-    /// Set when creates, renames, deletes and attribute changes become durable [default: as last set, at first durable].
+    /// Set when creates, renames, deletes and attribute changes become durable [default: as last set, at first replicated].
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub metadata: Option<volume_options::MetadataMode>,
     #[command(flatten)]

@@ -16,7 +16,7 @@ const CACHE_BYTES_MIN: u64 = 64 << 20;
 pub struct MountOptions {
     #[command(flatten)]
     timeout: ExplicitTimeout,
-    /// Make close() wait until the file is durable on a deferred or exclusive volume too, as it does on all others.
+    /// Make close() wait until the file is durable, whatever the volume's metadata mode.
     #[arg(long)]
     sync_on_close: bool,
     /// Raise inotify events for the changes of other mounts, even if the volume has --notify=false.
