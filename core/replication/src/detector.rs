@@ -269,9 +269,15 @@ impl Detector {
         if peers().any(|peer| outruns_stall(peer, wait)) {
             return Some(condition(Fitness::Stalled, Resource::Disk, wait));
         }
+        // Its peers need a few probes to show whether they have that latency too.
+        let awaits_peers =
+            self.condition.fitness < Fitness::Slow && self.links.has_new_latency(now);
         let meters = [
             (Resource::Disk, self.disks.delays().ongoing(now, DISK_LATE)),
-            (Resource::Network, self.links.ongoing(now)),
+            (
+                Resource::Network,
+                self.links.ongoing(now).filter(|_| !awaits_peers),
+            ),
             (
                 Resource::Processor,
                 self.timers.ongoing(now, RETRANSMISSION),

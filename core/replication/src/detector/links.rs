@@ -169,6 +169,13 @@ impl PeerLinks {
         Some(all.ongoing(now, RETRANSMISSION)?.min(quorum))
     }
 
+    /// Whether the latest probe of every link was late, but only the last one or two. Latency delays every probe, and a loss
+    /// only some.
+    pub(super) fn has_new_latency(&self, now: Instant) -> bool {
+        (self.measured(now)).all(|(_, it)| it.round_trip >= RETRANSMISSION)
+            && self.round_trips.repeated(now) < RETRANSMISSION
+    }
+
     /// The links with an ongoing delay that neither the node's `own` response time nor that of the peer explains.
     pub(super) fn bad(
         &self,

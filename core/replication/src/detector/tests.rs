@@ -28,6 +28,8 @@ struct World {
     idle: [Duration; 3],
     /// The nodes that run release 0.4.0, and have recently filled a slow uplink.
     old_and_loaded: &'static [usize],
+    /// Each node is idle until then, and sends no probe.
+    idle_until: [Instant; 3],
     /// When each ends, its nodes, and its wait for retransmissions, during which no bulk data moves either.
     probes: Vec<(Instant, usize, usize, Duration)>,
     /// The worst verdict of each node so far.
@@ -48,6 +50,7 @@ impl World {
             links: Default::default(),
             idle: [Duration::MAX; 3],
             old_and_loaded: &[],
+            idle_until: Default::default(),
             probes: Vec::new(),
             worst: Default::default(),
         }
@@ -69,7 +72,7 @@ impl World {
             (self.now, self.steps) = (self.now + STEP, self.steps + 1);
             for node in NODES {
                 self.work(node);
-                if self.steps.is_multiple_of(TICK_STEPS) {
+                if self.steps.is_multiple_of(TICK_STEPS) && self.now >= self.idle_until[node] {
                     self.tick(node);
                 }
             }
@@ -266,6 +269,25 @@ fn a_node_that_starts_while_all_links_are_slow_makes_no_outliers() {
         world.run(millis(30_000));
         assert_eq!(world.worst, [Healthy; 3], "after {before} ms");
     }
+}
+
+#[test]
+fn a_node_that_notices_first_that_all_links_have_slowed_down_is_no_outlier() {
+    let mut world = World::warm(0, DiskWork::Log);
+    let peers_wake = world.now + millis(10_800);
+    world.idle_until = [world.now, peers_wake, peers_wake];
+    world.run(millis(10_000));
+    for link in [(0, 1), (0, 2), (1, 2)] {
+        world.set_link(link, 0, millis(300));
+    }
+    for _ in 0..40 {
+        world.run(millis(250));
+        for peer in [1, 2] {
+            let wait = world.now - millis(250)..world.now;
+            world.nodes[0].note_retransmission(world.now, NodeId(peer), wait);
+        }
+    }
+    assert_eq!(world.worst, [Healthy; 3]);
 }
 
 #[test]
