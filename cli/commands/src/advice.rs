@@ -10,6 +10,8 @@ pub(crate) mod site;
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
+
 use polyfs_access::volume::clones::CloneError;
 use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
@@ -22,6 +24,9 @@ use polyfs_supervisor::local_host::LocalHost;
 
 pub(crate) use self::native::Launcher;
 pub(crate) use self::site::Site;
+
+/// The flag that gives another command this process's secret, after a space. It is empty if the environment does that.
+pub(crate) static SECRET_FLAG: OnceLock<String> = OnceLock::new();
 
 /// What fixes a problem. A `&'static str` is the first sentence of the advice, which holds for every installation.
 #[derive(Clone, Debug)]
@@ -244,7 +249,7 @@ impl Remedy {
                 START_NODE,
             ),
             Self::StartWaypoint(address) => (
-                "Correct --waypoint, or start the waypoint, or the node that serves it, and open its port in the firewall.",
+                "Correct --waypoint, or open its port in the firewall. If a node serves it, start only that node. Otherwise start the waypoint.",
                 &format!("polyfs waypoint --listen {}", shell_word(address, "ADDR")),
             ),
             Self::StopRestoredNode => (
@@ -502,7 +507,7 @@ impl Advisor {
             return Self {
                 launcher: Launcher::local(),
                 is_configured: Launcher::local() == Launcher::Units,
-                secret_flag: crate::credentials::typed_flag(),
+                secret_flag: SECRET_FLAG.get().map_or("", String::as_str),
                 ..Self::default()
             };
         };

@@ -5,7 +5,6 @@ pub(crate) mod disk_key;
 
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::OnceLock;
 
 use polyfs_cli_support::output::{self, usage};
 use polyfs_command_line::security_options::CredentialOptions;
@@ -14,15 +13,9 @@ use polyfs_mount::{goes_to_background, kept_secret, worker};
 use polyfs_runtime_tokio::Credentials;
 use polyfs_schema::escape::quoted;
 
+use crate::advice::SECRET_FLAG;
 use crate::advice::site::names_pipe;
 use crate::machine::listen::Server;
-
-static TYPED_FLAG: OnceLock<String> = OnceLock::new();
-
-/// The flag that gives another command this process's secret, after a space. It is empty if the environment does that.
-pub(crate) fn typed_flag() -> &'static str {
-    TYPED_FLAG.get().map_or("", String::as_str)
-}
 
 fn flag_of(options: &CredentialOptions) -> Option<String> {
     let Some(path) = &options.secret_file else {
@@ -43,7 +36,7 @@ fn flag_of(options: &CredentialOptions) -> Option<String> {
 /// Makes all connections of this process use the given credentials.
 pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
     let options = &invocation.credentials;
-    TYPED_FLAG.get_or_init(|| flag_of(options).unwrap_or_default());
+    SECRET_FLAG.get_or_init(|| flag_of(options).unwrap_or_default());
     let credentials = match (
         &invocation.command,
         &options.secret_file,
