@@ -112,10 +112,10 @@ def check_obstacles() -> None:
     passed("`default` is filled only while empty, and not from a later empty backup")
 
 
-def follow(advice: str) -> None:
+def follow(advice: str, then: str = "") -> None:
     """Runs its last quoted command, which must name the cluster."""
     command = advice.split("`")[-2]
-    sh(f'unset POLYFS_WAYPOINT; polyfs() {{ "{BINARY}" "$@"; }}; {command}')
+    sh(f'unset POLYFS_WAYPOINT; polyfs() {{ "{BINARY}" "$@"; }}; {command} {then}')
 
 
 def check_mistyped_target() -> None:
@@ -193,6 +193,7 @@ def check_stack() -> None:
     assert policy and volumes()["shop_db"]["policy"] == policy
     passed("a restore in place keeps the policy that the volume has got since")
     follow(restored.stderr)
+    follow(restored.stderr, then="|| true")
     assert contents() == [b"third", b"first", b"second"]
     rules = json.loads(run("snapshot schedule --json"))
     assert [(it["volume"], it["keep"]) for it in rules] == [("shop_db", 3)], rules

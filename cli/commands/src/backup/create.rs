@@ -265,8 +265,14 @@ impl<'a> Runner<'a> {
         let file = self.location.passphrase_file.as_deref();
         passphrase::confirm(file, &self.site.passphrase)?;
         let (remote, passphrase) = self.site.credentials();
-        self.call(move || Repository::init(remote, &passphrase))
-            .await
+        let init = move || Repository::init(remote, &passphrase);
+        let repository = self.call(init).await?;
+        // A mistyped target would otherwise go unnoticed.
+        output::notice(&format!(
+            "note: created a new repository at {}",
+            self.site.target
+        ));
+        Ok(repository)
     }
 
     /// Makes a backup of the snapshot `taken`, or else of a new one, and tells the master how that ended.

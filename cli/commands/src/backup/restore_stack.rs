@@ -110,16 +110,18 @@ async fn restore_all(
     let (mut rows, mut undo) = (Vec::new(), Vec::new());
     for (backup, (old, new)) in backups.iter().zip(staged) {
         let name = &backup.volume;
-        let previous = match old {
-            Some(old) => replacement::finish(access, &old, &new).await.map(Some),
+        let previous = match &old {
+            Some(old) => replacement::finish(access, old, &new).await.map(Some),
             None => restore::publish(access, &new, name).await.map(|()| None),
         };
         let previous = previous.inspect_err(|_| {
             output::notice("warning: the stack is only partly restored; run this command again before you start it");
         })?;
         let mut row = restorer.report(backup, Ok(true))?;
-        undo.extend(previous.iter().map(|previous| {
-            format!("polyfs volume remove {name} && polyfs volume restore {previous} --as {name}")
+        undo.extend(previous.iter().zip(&old).map(|(previous, old)| {
+            // The first step fails once the volume is back, so that a repeated command does not remove it.
+            let check = format!("polyfs volume show {previous:.200}+removed-{}", old.id.0);
+            format!("{check} && polyfs volume remove {name} && polyfs volume restore {previous} --as {name}")
         }));
         row["previous"] = json!(previous);
         rows.push(row);
