@@ -316,7 +316,7 @@ async fn stage(
     nonce: u64,
 ) -> anyhow::Result<VolumeInfo> {
     let exists = || {
-        let advice = "choose another name, or remove that volume first, which `polyfs volume restore` can undo for a day";
+        let advice = "choose another name, mount an empty volume and use --to-dir, or remove that volume first, which can be undone for a day";
         let text =
             format!("volume {name} already exists, and a restore only creates volumes; {advice}");
         failure("exists", text)
