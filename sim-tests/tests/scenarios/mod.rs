@@ -128,7 +128,7 @@ fn quiet_groups_elect_when_their_leader_is_gone() {
 #[test]
 fn shelved_groups_go_on_under_their_leader() {
     let plan = Plan {
-        rounds: 8,
+        rounds: 14,
         ..splitting(Fault::Handover)
     };
     check(&plan, 0..1, "shelved leader went on");

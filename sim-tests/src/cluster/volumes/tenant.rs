@@ -25,7 +25,8 @@ use crate::cluster::{POLL_INTERVAL, programs};
 use crate::file::{self, File};
 use crate::workload::ask;
 
-const FILE_BYTES: usize = 16 << 10;
+/// Too large to be stored with the inode, so that a purge must free chunks too.
+const FILE_BYTES: usize = 36 << 10;
 /// Each directory's region may use up the rest of the quota while its leader cannot reach the master.
 const DIRS: u64 = 2;
 /// Reported usage must be exact after this many looks.
@@ -58,7 +59,7 @@ pub(super) async fn run_all(runtime: SimRuntime, waypoints: Vec<String>, board: 
         neighbour.lookup(neighbour.dirs[0], "0").await.ino,
     );
     let by_size = VolumeOptions {
-        size: Some(140 << 10),
+        size: Some(315 << 10),
         ..unlimited
     };
     let by_files = VolumeOptions {
