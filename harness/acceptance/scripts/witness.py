@@ -144,6 +144,8 @@ def check_rescue() -> None:
     tree.put("small", b"small")
     cluster.unmount("default")
     cluster.wait_until_ok()
+    # A stale mount shows only what its replica has applied, and can prove to be complete.
+    time.sleep(10)
     kill(*cluster.nodes[:WITNESS])
     mount = mount_at("stale", "--stale")
     assert Path("stale/small").read_bytes() == b"small"
@@ -216,11 +218,17 @@ def fill_small_disk(cluster: WitnessedCluster) -> Tree:
     return other
 
 
+def await_capacity(at_most: int) -> None:
+    until("status shows the loss of space", lambda: third_node()["capacity_bytes"] <= at_most)
+
+
 def fill_witness(cluster: WitnessedCluster, tree: Tree) -> None:
     def save_inline(name: str, count: int) -> None:
         for number in range(count):
             save(tree, f"{name}-{number}", random.randbytes(INLINE_BYTES))
 
+    data = Path("c1/n2/data-0000")
+    until("the witness has returned the space of its chunks", lambda: data.stat().st_blocks * 512 < 32 * MIB)
     save_inline("early", 400)
     until("inline files count as used", lambda: third_node()["used_bytes"] >= 400 * INLINE_BYTES)
     # Another program takes the place of a great many such files.
@@ -228,8 +236,8 @@ def fill_witness(cluster: WitnessedCluster, tree: Tree) -> None:
         while "node_nearly_full" not in problems():
             node = third_node()
             free = node["capacity_bytes"] - node["used_bytes"]
-            file.write(bytes(max(free - node["used_bytes"] // 12, 0) // 2))
-            time.sleep(1.5)
+            taken = file.write(bytes(max(free - node["used_bytes"] // 12, 0) // 2))
+            await_capacity(node["capacity_bytes"] - taken // 2)
         assert third_node()["capacity_bytes"] > third_node()["used_bytes"]
         passed("status warns before a witness is full")
         file.write(bytes(shutil.disk_usage("c1/n2").free))
