@@ -9,8 +9,8 @@ use polyfs_schema::messages::HealthReason;
 use crate::entry::Role;
 use crate::state::{Group, MasterState};
 
-/// The last log index of each replica that is sure of it.
-pub type LogEnds = SortedMap<ReplicaId, u64>;
+/// The term and index of the last entry of each replica that is sure of it. A former leader's longer tail sorts lower.
+pub type LogEnds = SortedMap<ReplicaId, (u64, u64)>;
 
 /// A group's voting witness replicas, or its other voters.
 fn voters(group: &Group, are_witnesses: bool) -> impl Iterator<Item = (ReplicaId, NodeId)> {
@@ -42,7 +42,7 @@ pub fn holders(state: &MasterState, of_witnesses: bool) -> SortedMap<NodeId, Vec
 pub fn check_log_ends(state: &MasterState, ends: &LogEnds) -> Vec<HealthReason> {
     let sole_copies = state.groups.values().filter_map(|group| {
         let (witness, witness_node) = voters(group, true).next()?;
-        let end = ends.get(&witness).unwrap_or(&u64::MAX);
+        let end = ends.get(&witness).unwrap_or(&(u64::MAX, u64::MAX));
         let (_, holder) = voters(group, false).max_by_key(|(id, _)| ends.get(id))?;
         voters(group, false)
             .any(|(id, _)| ends.get(&id) < Some(end))

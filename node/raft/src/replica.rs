@@ -483,6 +483,16 @@ impl<R: Runtime> Replica<R> {
         (end > 0 && !self.is_broken() && !self.is_held_back()).then_some(end)
     }
 
+    /// The term and index of its last entry, if [`Self::log_end`] is known.
+    #[must_use]
+    pub fn last_entry(&self) -> Option<(u64, u64)> {
+        self.log_end()?;
+        let log_state = self.state.log.log_state();
+        let logged = log_state.index.last_before_term(self.group, u64::MAX);
+        drop(log_state);
+        logged.max(Some(self.state.applied_entry()))
+    }
+
     /// Transfers its leadership, unless it has begun to. The master and the node may choose different targets, which would
     /// split the vote.
     pub async fn transfer_leadership(&self, to: ReplicaId) {

@@ -162,7 +162,9 @@ impl<R: Runtime> Server<R> {
         let (parts, to) = (Arc::clone(&self.node.parts), Arc::clone(to));
         let needs_disk = !matches!(
             request,
-            StaleRequest::LogEnds(_) | StaleRequest::LogEndsAndWakeups(..)
+            StaleRequest::LogEnds(_)
+                | StaleRequest::LogEndsAndWakeups(..)
+                | StaleRequest::LastEntries(_)
         );
         let respond = move || {
             let (reply, bytes) =

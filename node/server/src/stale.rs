@@ -8,7 +8,7 @@ use polyfs_raft::staging::remnants;
 use polyfs_raft::state::SharedState;
 use polyfs_region::offline::last_entry_time;
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::stale::{
     AppliedPosition, LogEndsAndWakeups, NodeSurvey, StaleQuery, StaleReply, StaleRequest,
     SurveyedReplica,
@@ -39,6 +39,10 @@ pub(crate) fn respond<R: Runtime>(
             let reply = log_ends_and_wakeups(context, groups, wanted, *position);
             return (StaleReply::LogEndsAndWakeups(reply), Bytes::new());
         }
+        StaleRequest::LastEntries(wanted) => {
+            let entries = last_entries(groups, wanted);
+            return (StaleReply::LastEntries(entries), Bytes::new());
+        }
         StaleRequest::Survey(volume) => {
             return (
                 StaleReply::Survey(survey(shared, groups, horizons, volume)),
@@ -65,6 +69,17 @@ pub(crate) fn respond<R: Runtime>(
         })
     });
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
+}
+
+/// Serves [`StaleRequest::LastEntries`].
+pub(crate) fn last_entries<R: Runtime>(
+    groups: &Groups<R>,
+    wanted: &[GroupId],
+) -> Vec<(ReplicaId, (u64, u64))> {
+    let replicas = wanted.iter().filter_map(|id| groups.replica(*id));
+    replicas
+        .filter_map(|it| Some((it.id(), it.last_entry()?)))
+        .collect()
 }
 
 fn log_ends_and_wakeups<R: Runtime>(

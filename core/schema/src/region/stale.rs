@@ -72,6 +72,8 @@ pub enum StaleRequest {
     LogEnds(Vec<GroupId>),
     /// The same, and which groups have woken since the position in the last response on this connection. Level 10.
     LogEndsAndWakeups(Vec<GroupId>, Option<u64>),
+    /// The master asks for the last entry in the logs of these groups. Level 11.
+    LastEntries(Vec<GroupId>),
 }
 
 /// A read of one replica.
@@ -104,6 +106,8 @@ pub enum StaleReply {
     LogEnds(Vec<(GroupId, ReplicaId, u64)>),
     /// The response to [`StaleRequest::LogEndsAndWakeups`].
     LogEndsAndWakeups(LogEndsAndWakeups),
+    /// The response to [`StaleRequest::LastEntries`]: the term and index for each replica that is sure of them.
+    LastEntries(Vec<(ReplicaId, (u64, u64))>),
 }
 
 /// The ends of some logs, and which earlier reports on hibernated replicas no longer hold.

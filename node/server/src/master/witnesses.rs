@@ -14,6 +14,7 @@ use polyfs_schema::status::Verdict;
 use polyfs_schema::typed_reasons::TypedStatus;
 
 use super::leader::MasterLeader;
+use crate::stale::last_entries;
 
 /// Degrades `status` unless both storage replicas have all that was acknowledged before this call. `None` if this node is
 /// not the master.
@@ -53,23 +54,14 @@ async fn log_ends<R: Runtime>(
     groups: &[GroupId],
 ) -> Option<LogEnds> {
     if node == master.context.identity().node {
-        let replicas = groups.iter().filter_map(|id| master.groups.replica(*id));
-        return Some(
-            replicas
-                .filter_map(|it| Some((it.id(), it.log_end()?)))
-                .collect(),
-        );
+        return Some(last_entries(&master.groups, groups).into_iter().collect());
     }
-    let call = Call::Stale(Box::new(StaleRequest::LogEnds(groups.to_vec())));
+    let call = Call::Stale(Box::new(StaleRequest::LastEntries(groups.to_vec())));
     let Reply::Stale(reply) = master.client().ask_node(node, call).await? else {
         return None;
     };
-    let StaleReply::LogEnds(ends) = *reply else {
+    let StaleReply::LastEntries(entries) = *reply else {
         return None;
     };
-    Some(
-        ends.into_iter()
-            .map(|(_, replica, end)| (replica, end))
-            .collect(),
-    )
+    Some(entries.into_iter().collect())
 }

@@ -216,19 +216,19 @@ fn a_drain_that_leaves_both_copies_on_one_machine_is_refused() {
 #[test]
 fn ok_needs_the_end_of_the_witness_log_on_both_storage_nodes() {
     let world = witnessed(11);
-    let reasons = |witness: Option<u64>, second: u64| {
+    let reasons = |witness: Option<(u64, u64)>, second: (u64, u64)| {
         let ends = world.created.iter().filter_map(|(id, (_, node))| {
             Some((
                 *id,
-                [Some(9), Some(second), witness][usize::try_from(node.0 - 1).ok()?]?,
+                [Some((2, 9)), Some(second), witness][usize::try_from(node.0 - 1).ok()?]?,
             ))
         });
         crate::witnesses::check_log_ends(&world.state, &ends.collect()).len()
     };
-    assert_eq!(
-        [reasons(Some(8), 8), reasons(Some(9), 8), reasons(None, 8)],
-        [0, 1, 1]
-    );
+    assert_eq!(reasons(Some((2, 8)), (2, 8)), 0);
+    assert_eq!(reasons(Some((2, 9)), (2, 8)), 1);
+    assert_eq!(reasons(None, (2, 8)), 1);
+    assert_eq!(reasons(Some((2, 9)), (1, 12)), 1, "a former leader's tail");
 }
 
 #[test]
