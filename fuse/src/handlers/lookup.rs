@@ -113,7 +113,8 @@ fn resolve(
             let has_moved = inode(&cx, &first) != Some(found);
             // Reading the caller's memory can block.
             cx.invalidator.clone().run(move |_| {
-                if has_moved && second.is_refused(new_names::is_renaming_to(tid, &place.1)) {
+                let is_target = || new_names::is_renaming_to(tid, place.0, &place.1);
+                if has_moved && second.is_refused(is_target()) {
                     cx.recent_lookups.refused(tid, found, &place);
                     return done(Err(FsError::Stale));
                 }

@@ -74,10 +74,34 @@ def follow_moves() -> None:
     print("ok a moved file is found, and a rename between links does nothing")
 
 
+def pass_back_and_forth() -> None:
+    """A file that keeps its name is renamed out of the directory to which the other mount has moved it."""
+    os.chdir(ONE)
+    for directory in "here", "there":
+        os.mkdir(directory)
+    here, there = (os.open(it, os.O_DIRECTORY) for it in ("here", "there"))
+    (ONE / "here/x").touch()
+    renames: list[Callable[[], None]] = [
+        lambda: os.rename("x", "x", src_dir_fd=there, dst_dir_fd=here),
+        lambda: os.rename("there/x", "here/x"),
+        lambda: os.rename(ONE / "there/x", ONE / "here/x"),
+    ]
+    with ThreadPoolExecutor() as pool:
+        for rename in renames * 5:
+            os.stat("here/x")
+            pool.submit(os.rename, TWO / "here/x", TWO / "there/x").result()
+            rename()
+    os.close(here)
+    os.close(there)
+    assert os.listdir(TWO / "here") == ["x"]
+    print("ok a file is passed back and forth")
+
+
 race("files", "cur/", lambda old, _: old.touch())
 race("replacing", "cur/", with_target)
 race("linked", "cur/", with_link)
 race("directories", "cur/", lambda old, _: old.mkdir())
 race("directories-in-place", "new/taken-", lambda old, _: old.mkdir())
 follow_moves()
+pass_back_and_forth()
 print("all done")
