@@ -20,7 +20,7 @@ SUDO = 'sudo() { if [ "$1" = polyfs ]; then "$@"; else on_host "$@"; fi; }\n'
 RUN = "docker run --network none"
 SHARED = "--mount source=shared,target=/data,volume-driver=polyfs"
 AGENT_LOG = "docker logs $(docker ps -lq -f name=polyfs_agent) 2>&1"
-documented = partial(code_block, ["docker-operations.md"])
+documented = partial(code_block, ["docker.md"])
 
 
 def as_user(host: Host, script: str) -> Done:

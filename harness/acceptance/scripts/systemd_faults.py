@@ -11,7 +11,7 @@ from systemd_site import DOCUMENTS, SERVICES, deploy_app, documented
 from testkit.machines import until
 
 Hosts = list[SystemdHost]
-OPERATIONS = "docker-operations.md"
+OPERATIONS = "docker.md"
 
 
 def log(event: str) -> None:

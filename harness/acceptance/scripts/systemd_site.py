@@ -145,7 +145,7 @@ def install(hosts: list[SystemdHost]) -> None:
     for host in hosts:
         until(f"{host.name} has a healthy agent", host.agent_is_healthy, limit=LIMIT_SECONDS)
     for host in hosts:
-        host.sh(documented("docker-operations.md", "The polyfs command"))
+        host.sh(documented("docker.md", "The polyfs command"))
     first.sh("polyfs volume create web")
     deploy_app(first, 10**10)
     deploy_backups(first)
