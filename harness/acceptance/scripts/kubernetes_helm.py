@@ -1,4 +1,4 @@
-"""Follows docs/guides/helm.md: kubernetes_helm.py values|helm|kustomize|apply@RELEASE|adopt@RELEASE."""
+"""Follows docs/guides/kubernetes.md: kubernetes_helm.py values|helm|kustomize|apply@RELEASE|adopt@RELEASE."""
 
 import json
 import os
@@ -43,7 +43,7 @@ REGISTRY = "docker.io/library"
 # The default depends on the free space of this machine, which other programs change.
 HEADROOM = "1GB"
 TEMPLATE = "helm template polyfs kubernetes/chart -n polyfs"
-guide = partial(code_block, ["helm.md"])
+guide = partial(code_block, ["kubernetes.md"])
 
 
 def write_values(tag: str, *more: str) -> None:
