@@ -1,4 +1,4 @@
-# See docs/guides/helm.md.
+# See docs/guides/kubernetes.md#helm.
 
 image:
   # No image is published: name the one that you have pushed.

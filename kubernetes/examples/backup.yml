@@ -1,4 +1,4 @@
-# Backs up every volume each hour. See docs/guides/kubernetes-backups.md.
+# Backs up every volume each hour. See docs/guides/kubernetes.md#backups.
 #
 #   (umask 077; openssl rand -hex 16 >passphrase)
 #   kubectl -n polyfs create secret generic polyfs-backup-passphrase --from-file=passphrase

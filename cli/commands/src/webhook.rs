@@ -1,4 +1,4 @@
-//! The setting `webhook`, a URL that the cluster posts its problems to (docs/design/problems.md).
+//! The setting `webhook`, a URL that the cluster posts its problems to (docs/design/protocol.md#problems-and-the-webhook).
 //!
 //! The URL is a secret, so no output or error contains any part of it.
 

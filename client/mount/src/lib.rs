@@ -1,6 +1,6 @@
 //! Mounts a volume: the data path between the kernel and the client.
 //!
-//! `polyfs mount` is served by a keeper and a worker process (docs/design/mount-keeper.md), and [`run`] chooses the role
+//! `polyfs mount` is served by a keeper and a worker process (docs/design/containers.md#mount-keeper), and [`run`] chooses the role
 //! of this one. [`in_process`] serves a mount beside a node. No entry point to the data path is generic or an `async fn`,
 //! so its code is compiled in this crate.
 

@@ -1,4 +1,4 @@
-//! The change feed: the paths of a volume that changed, on any machine. See `docs/design/change-feed.md`.
+//! The change feed: the paths of a volume that changed, on any machine. See `docs/design/snapshots.md#change-feed`.
 #![no_std]
 #![warn(missing_docs)]
 #![warn(clippy::wildcard_enum_match_arm)]

@@ -1,4 +1,4 @@
-//! Shards of sealed blocks: the codec, and the rules for reading and collecting them. See docs/design/erasure.md.
+//! Shards of sealed blocks: the codec, and the rules for reading and collecting them. See docs/design/volumes.md#erasure-coding.
 //!
 //! Nothing here needs a region's state. The rules for placing and repairing shards do, and are in `polyfs-region`.
 #![no_std]

@@ -1,4 +1,4 @@
-//! Tracks what the kernel may hold of each regular file, and keeps that coherent (docs/design/page-cache.md).
+//! Tracks what the kernel may hold of each regular file, and keeps that coherent (docs/design/caching.md#page-cache).
 //!
 //! The FUSE adapter reports every request that involves a file's size or pages as an [`Event`]. The resulting [`Action`]s say
 //! when the request may proceed, and which notifications the kernel needs first. Five rules hold while a file is open:

@@ -1,4 +1,4 @@
-//! Decides when a bulk write may enter a region's log (docs/design/fairness.md).
+//! Decides when a bulk write may enter a region's log (docs/design/network.md#commits-beside-bulk-work).
 //!
 //! A log commits in order, so a small write waits for every uncommitted byte ahead of it. The gate keeps the other bulk
 //! writes in front of the leader, where small ones overtake them. To the protocol this is a delay in the network.

@@ -106,7 +106,7 @@ pub const INTERRUPT_OUTAGE_EXIT: Duration = Duration::from_secs(10);
 pub const CHUNK_BYTES: u64 = 1 << 20;
 /// A file of up to this many bytes is stored inline, with its inode, on every volume and at every level.
 pub const SMALL_INLINE_BYTES_MAX: usize = 4096;
-/// A file of up to this many bytes may be stored inline (docs/design/inline-files.md).
+/// A file of up to this many bytes may be stored inline (docs/design/metadata.md#inline-files).
 pub const INLINE_BYTES_MAX: usize = 32 << 10;
 /// The unit in which a file's allocated space is counted.
 pub const BLOCK_BYTES: u64 = 4096;

@@ -1,4 +1,4 @@
-//! Syncing a whole mount, for sync(2), syncfs(2), umount(2) and `polyfs sync` (docs/design/sync.md).
+//! Syncing a whole mount, for sync(2), syncfs(2), umount(2) and `polyfs sync` (docs/design/caching.md#sync-syncfs-and-umount).
 //!
 //! The kernel does not pass these calls to every mount, so `polyfs sync` sends an ioctl, and `sync -f` is detected at its open.
 

@@ -1,4 +1,4 @@
-//! Raises inotify events for other mounts' changes, by repeating them on this mount (docs/design/notifications.md).
+//! Raises inotify events for other mounts' changes, by repeating them on this mount (docs/design/caching.md#notifications).
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Mounting with the type `fuseblk`, on a block device (docs/design/sync.md).
+//! Mounting with the type `fuseblk`, on a block device (docs/design/caching.md#sync-syncfs-and-umount).
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The loop device through which the kernel passes sync(2), syncfs(2) and umount(2) to a mount (docs/design/sync.md).
+//! The loop device through which the kernel passes sync(2), syncfs(2) and umount(2) to a mount (docs/design/caching.md#sync-syncfs-and-umount).
 
 mod dirty_page;
 mod loop_device;

@@ -1,4 +1,4 @@
-//! A mount that outlives the process that serves it (docs/design/mount-keeper.md).
+//! A mount that outlives the process that serves it (docs/design/containers.md#mount-keeper).
 //!
 //! A keeper process holds the [`Connection`]; one worker process at a time serves it as a [`Worker`]. This module knows nothing
 //! about how those processes are started or how they communicate.

@@ -215,7 +215,7 @@ fn check(
 
 /// Appends one byte to each file. Only a damaged file may refuse it.
 ///
-/// A file with a lost block is damaged even if it was truncated to the bytes of a surviving shard (docs/guides/recovery.md).
+/// A file with a lost block is damaged even if it was truncated to the bytes of a surviving shard (docs/reference/recovery.md).
 fn append_to_all(root: &Path, image: &Image, has_lost_block: &dyn Fn(&str) -> bool) -> Result<()> {
     for (path, content) in image {
         let file = std::fs::File::options().append(true).open(root.join(path));

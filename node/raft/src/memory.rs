@@ -1,4 +1,4 @@
-//! Divides a node's memory budget among its caches and queues (docs/design/memory.md).
+//! Divides a node's memory budget among its caches and queues (docs/design/storage.md#memory).
 
 use polyfs_schema::limits::BACKLOG_BYTES_MAX;
 

@@ -1,4 +1,4 @@
-//! The cryptographic primitives of disk encryption (docs/design/encryption.md).
+//! The cryptographic primitives of disk encryption (docs/design/security.md#encryption).
 //!
 //! Nothing here is generic, so the code of the ciphers is compiled once, at this crate's optimisation level.
 #![warn(missing_docs)]

@@ -1,5 +1,5 @@
 //! Encrypts a store's files below [`Disk`](crate::Disk), without changing any offset or length
-//! (docs/design/encryption.md).
+//! (docs/design/security.md#encryption).
 //!
 //! An implementation of [`Dir`](crate::Dir) keeps an optional [`StoreCipher`], and passes each read and write of a
 //! file through its [`FileCipher`].

@@ -1,4 +1,4 @@
-//! The encryption of a store (docs/design/encryption.md). The disk applies the ciphers, and [`key_slots`] stores the key.
+//! The encryption of a store (docs/design/security.md#encryption). The disk applies the ciphers, and [`key_slots`] stores the key.
 
 pub mod key_slots;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Encrypted, incremental backups of volumes (docs/guides/backups.md, docs/design/backups.md).
+//! Encrypted, incremental backups of volumes (docs/guides/backups.md, docs/design/snapshots.md#backups).
 //!
 //! A [`Repository`] on any mirror target holds packs of compressed data, and one manifest per backup. [`create()`] reads a
 //! snapshot through a [`SnapshotReader`], and [`Restore`] sends a backup to a sink of `polyfs-transfer`. All calls block.

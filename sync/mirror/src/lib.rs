@@ -1,4 +1,4 @@
-//! One-way and two-way synchronisation of file trees (docs/design/mirrors.md).
+//! One-way and two-way synchronisation of file trees (docs/design/snapshots.md#mirrors).
 //!
 //! An [`Engine`] compares two [`Remote`]s with the [`Base`], their last agreed state. Each round scans, plans and applies.
 

@@ -1,4 +1,4 @@
-//! Mirror targets on SFTP, S3 and FTP servers (docs/reference/mirror-targets.md).
+//! Mirror targets on SFTP, S3 and FTP servers (docs/reference/mirrors.md#targets).
 
 mod ftp;
 pub mod http;

@@ -1,4 +1,4 @@
-//! What systemd runs around a mount: `polyfs systemd-helper`, and the generator (docs/design/boot.md).
+//! What systemd runs around a mount: `polyfs systemd-helper`, and the generator (docs/design/containers.md#boot-and-shutdown).
 //!
 //! These are not commands for users, and take no settings from a unit's environment.
 

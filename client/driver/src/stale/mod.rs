@@ -1,4 +1,4 @@
-//! Stands in for the master and the leaders below the client of a stale mount (docs/design/stale-mounts.md).
+//! Stands in for the master and the leaders below the client of a stale mount (docs/design/sessions.md#stale-mounts).
 //!
 //! The client mounts a snapshot of a cluster with one metadata region and one data region. Its session, leases and views
 //! exist only here. When the replicas change, a new term invalidates its caches.

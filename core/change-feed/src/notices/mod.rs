@@ -1,4 +1,4 @@
-//! Turns a volume's change logs into the events that a mount raises in its kernel (docs/design/notifications.md).
+//! Turns a volume's change logs into the events that a mount raises in its kernel (docs/design/caching.md#notifications).
 //!
 //! The logs are the queue: a [`Follower`] reads more only when its driver has dealt with the previous notices.
 

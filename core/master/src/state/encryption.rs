@@ -1,4 +1,4 @@
-//! Keeps the volumes with `--disks encrypted` off plain nodes. See docs/design/encryption.md.
+//! Keeps the volumes with `--disks encrypted` off plain nodes. See docs/design/security.md#encryption.
 //!
 //! Their names and small files are in the metadata regions, which all volumes share, and the errors of their mirrors and
 //! backups are in the master group. So the tag applies to all of these groups.

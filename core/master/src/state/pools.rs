@@ -1,4 +1,4 @@
-//! The life cycle of pools, and the policies that they must meet. See docs/design/pools.md.
+//! The life cycle of pools, and the policies that they must meet. See docs/design/volumes.md#pools.
 //!
 //! ```text
 //!  New ──▶ Reserved ──▶ Active ──▶ dropped

@@ -1,4 +1,4 @@
-//! Guards against the zeros that the kernel puts into the last page (docs/design/page-cache.md#extending-a-dirty-page).
+//! Guards against the zeros that the kernel puts into the last page (docs/design/caching.md#extending-a-dirty-page).
 //!
 //! They endanger only a write through the cache and a mapping's write-back, and so only a file with a read-write handle.
 

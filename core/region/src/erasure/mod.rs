@@ -1,4 +1,4 @@
-//! Sealed blocks: their replicated state, and the rules for placing and repairing their shards. See docs/design/erasure.md.
+//! Sealed blocks: their replicated state, and the rules for placing and repairing their shards. See docs/design/volumes.md#erasure-coding.
 
 mod repair;
 mod roster;

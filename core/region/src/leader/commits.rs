@@ -1,4 +1,4 @@
-//! Notices that a mount's bulk writes share the region's log with other mounts' commits (docs/design/fairness.md).
+//! Notices that a mount's bulk writes share the region's log with other mounts' commits (docs/design/network.md#commits-beside-bulk-work).
 //!
 //! A commit cannot overtake a log entry, and only the mount that copies can make its entries smaller.
 

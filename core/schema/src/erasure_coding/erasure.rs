@@ -1,6 +1,6 @@
 //! Sealed blocks: cold chunks that are stored as Reed-Solomon shards instead of replicas. Level 7.
 //!
-//! A data region keeps each block's layout. The shards lie outside Raft. See docs/design/erasure.md.
+//! A data region keeps each block's layout. The shards lie outside Raft. See docs/design/volumes.md#erasure-coding.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Catch-up by difference: the messages, and the receiver's record of its progress. Level 9.
 //!
-//! See `docs/design/catch-up.md`.
+//! See `docs/design/replication.md#catch-up`.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Holds shards, and seals and repairs blocks in the data regions that this node leads. See docs/design/erasure.md.
+//! Holds shards, and seals and repairs blocks in the data regions that this node leads. See docs/design/volumes.md#erasure-coding.
 //!
 //! The rules are in [`polyfs_region::erasure`]. Scans and probes bypass the Raft groups, so quiescent ones stay so.
 

@@ -1,4 +1,4 @@
-//! Paces a copy while programs wait for commits, on this mount or in a region that it writes to (docs/design/fairness.md).
+//! Paces a copy while programs wait for commits, on this mount or in a region that it writes to (docs/design/network.md#commits-beside-bulk-work).
 //!
 //! A commit cannot overtake a log entry, and it waits in every queue that the copy fills. So the mount measures how fast the
 //! copy can go, and then sends small pieces at a part of that rate. Queueing delay would be a worse signal: the jitter of disks

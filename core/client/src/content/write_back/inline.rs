@@ -1,4 +1,4 @@
-//! Decides whether a write-back is stored with the inode, and plans it (P9). See docs/design/inline-files.md.
+//! Decides whether a write-back is stored with the inode, and plans it (P9). See docs/design/metadata.md#inline-files.
 
 use alloc::vec::Vec;
 

@@ -66,7 +66,7 @@ fn resize(world: &mut World, pool: VolumeId, bytes: u64) {
     converge(world);
 }
 
-/// With `--nocapture`, it prints the figures of docs/design/policies.md.
+/// With `--nocapture`, it prints the figures of docs/design/volumes.md#policies.
 #[test]
 fn few_pairs_of_twelve_machines_stop_a_small_pool() {
     for zones in ["", "xxxxyyyyzzzz"] {

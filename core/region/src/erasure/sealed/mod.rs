@@ -1,4 +1,4 @@
-//! The replicated state of sealed blocks. See docs/design/erasure.md.
+//! The replicated state of sealed blocks. See docs/design/volumes.md#erasure-coding.
 //!
 //! A chunk's record has its stage, so that reads and overwrites of replicated chunks look at no other key. Its block record
 //! names the shards that it owns, and outlives the chunk while a snapshot reads it.

@@ -1,4 +1,4 @@
-//! Stores, serves, reads and collects the shards of sealed blocks. See docs/design/erasure.md.
+//! Stores, serves, reads and collects the shards of sealed blocks. See docs/design/volumes.md#erasure-coding.
 
 pub(crate) mod collector;
 
