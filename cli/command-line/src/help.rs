@@ -6,23 +6,16 @@ use crate::Invocation;
 
 /// The headings of `polyfs --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run a cluster", &["up", "node", "waypoint", "settings"]),
-    ("Mount", &["mount", "umount", "sync", "reload"]),
     (
-        "Manage data",
+        "Everyday use",
         &[
-            "volume",
-            "snapshot",
-            "backup",
-            "mirror",
-            "briefcase",
-            "watch",
+            "up", "status", "volume", "snapshot", "backup", "mount", "umount", "doctor",
         ],
     ),
-    (
-        "Monitor",
-        &["status", "top", "trace", "events", "doctor", "console"],
-    ),
+    ("Run a cluster", &["node", "waypoint", "settings"]),
+    ("Manage mounts", &["sync", "reload"]),
+    ("Copy and follow", &["mirror", "briefcase", "watch"]),
+    ("Monitor", &["top", "trace", "events", "console"]),
     ("Control access", &["secret", "token", "secure"]),
     (
         "Check and recover",
