@@ -191,9 +191,10 @@ fn an_append_that_only_the_witness_recorded_does_not_read_as_zeros() {
         Box::pin(async {
             let (cluster, lagging, lost) = (Rc::clone(&workload.cluster), 1, 2);
             let volume = workload.create_volume("data", false, false).await;
+            change_role(workload, NodeRole::Witness).await;
+            // The random edits during that change could make the file inline.
             let (file, edits) = workload.draw_file(volume, SMALL);
             workload.save(volume, (file, edits)).await;
-            change_role(workload, NodeRole::Witness).await;
             cluster.sleep_ms(CATCH_UP_MS).await;
             workload.trees().for_each(Tree::forget_history);
             cluster.bed.power_off(lagging);
