@@ -13,8 +13,11 @@ use crate::state::TABLE_MAX;
 
 /// A window with fewer commits is skipped. The deferred mtimes of a database are not worth a metadata failover.
 const COMMITS_MIN: u64 = 30;
-/// A source is steady after this many windows. Each change doubles that, up to [`DOUBLINGS_MAX`] times.
+/// Without a [burst](CommitCount::BURST), a source is steady after this many windows in a row.
 const STEADY_WINDOWS: u32 = 3;
+/// A steady source is replaced only after this long without a window of its own. Each change doubles that, up to
+/// [`DOUBLINGS_MAX`] times.
+const HOLD: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 4;
 /// A region is forgotten after this long without commits, and is then balanced like any other.
 const MEMORY: Duration = Duration::from_secs(600);
@@ -23,6 +26,8 @@ const MEMORY: Duration = Duration::from_secs(600);
 #[derive(Clone, Default)]
 struct History {
     steady: Option<u128>,
+    /// When `steady` was last the main source.
+    confirmed: Option<Instant>,
     /// The main source of the last `windows` windows.
     candidate: Option<u128>,
     windows: u32,
@@ -31,15 +36,23 @@ struct History {
 }
 
 impl History {
-    fn add(&mut self, now: Instant, source: Option<u128>) {
+    /// Returns whether the steady source has changed.
+    fn add(&mut self, now: Instant, source: Option<u128>, commits: u64) -> bool {
         if source != self.candidate {
             (self.candidate, self.windows) = (source, 0);
         }
         (self.windows, self.reported) = (self.windows.saturating_add(1), now);
-        if source != self.steady && self.windows >= STEADY_WINDOWS << self.changes {
+        let is_held = (self.confirmed).is_some_and(|at| now.since(at) < HOLD * (1 << self.changes));
+        let is_busy = self.windows >= STEADY_WINDOWS || commits >= CommitCount::BURST.into();
+        let changes = source != self.steady && is_busy && !is_held;
+        if changes {
             self.steady = source;
             self.changes = (self.changes + 1).min(DOUBLINGS_MAX);
         }
+        if source == self.steady {
+            self.confirmed = Some(now);
+        }
+        changes
     }
 }
 
@@ -50,8 +63,9 @@ pub(super) struct CommitSources(SortedMap<GroupId, History>);
 impl CommitSources {
     pub(super) const NONE: Self = Self(SortedMap::new());
 
-    /// Records one window of a node's regions. The counts of each region are adjacent.
-    pub(super) fn record(&mut self, now: Instant, counts: &[CommitCount]) {
+    /// Records one window of a node's regions. The counts of each region are adjacent. Returns whether a steady source has changed.
+    pub(super) fn record(&mut self, now: Instant, counts: &[CommitCount]) -> bool {
+        let mut has_changed = false;
         for counts in counts.chunk_by(|a, b| a.group == b.group) {
             let mut machines = SortedMap::<_, u64>::new();
             for count in counts {
@@ -61,9 +75,10 @@ impl CommitSources {
             if total >= COMMITS_MIN && (self.0.len() < TABLE_MAX || self.0.contains_key(&group)) {
                 let main = machines.iter().find(|(_, it)| **it >= total - total / 4);
                 let source = main.and_then(|(machine, _)| *machine);
-                self.0.entry(group).or_default().add(now, source);
+                has_changed |= self.0.entry(group).or_default().add(now, source, total);
             }
         }
+        has_changed
     }
 
     pub(super) fn expire(&mut self, now: Instant) {

@@ -90,6 +90,9 @@ pub struct CommitCount {
 impl CommitCount {
     /// The time that a report covers.
     pub const WINDOW: Duration = Duration::from_secs(10);
+    /// So many commits of one mount save more round trips than a leadership transfer costs. When a count reaches this, the
+    /// region's counts so far are reported at once, and again with their window.
+    pub const BURST: u32 = 100;
 
     /// A count with these fields.
     #[must_use]

@@ -62,10 +62,15 @@ fn a_leader_follows_only_a_busy_machine_with_most_commits() {
 
 #[test]
 fn writers_that_take_turns_do_not_make_a_leader_flap() {
-    for (windows, moves_max) in [(2, 0), (4, 1), (13, 3)] {
+    let (slow, fast) = (CommitCount::BURST - 1, CommitCount::BURST);
+    let cases = [(slow, 2, 0), (slow, 4, 1), (slow, 13, 3)];
+    let bursts = [(fast, 1, 1), (fast, 4, 1), (fast, 13, 3)];
+    for (commits, windows, moves_max) in cases.into_iter().chain(bursts) {
         let mut shared = Shared::new(2);
         let turns = shared.followers().into_iter().cycle().take(10);
-        let moves: u64 = turns.map(|it| shared.commit(&[(it, 100)], windows)).sum();
+        let moves: u64 = turns
+            .map(|it| shared.commit(&[(it, commits)], windows))
+            .sum();
         assert!(moves <= moves_max, "the leader flaps: {moves} moves");
     }
 }
@@ -76,4 +81,17 @@ fn a_leader_does_not_follow_its_writer_to_a_slow_node() {
     let [writer, _] = shared.followers();
     shared.world.elastic.fitness.insert(writer, Fitness::Slow);
     assert_eq!(shared.commit(&[(writer, 100)], 30), 0);
+}
+
+#[test]
+fn a_burst_moves_a_leader_at_once_unless_another_machine_is_writing() {
+    let mut shared = Shared::new(4);
+    let [first, second] = shared.followers();
+    let burst = |node| [(node, CommitCount::BURST)];
+    assert_eq!(shared.commit(&burst(first), 1), 1);
+    assert_eq!(shared.commit(&[(first, 40)], 6), 0);
+    assert_eq!(shared.commit(&burst(second), 1), 0);
+    assert_eq!(shared.commit(&[], 6), 0);
+    assert_eq!(shared.commit(&burst(second), 1), 1);
+    assert_eq!(nodes_of(&shared.world, shared.region).0, second);
 }
