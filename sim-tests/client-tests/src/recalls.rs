@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
 use polyfs_schema::request::RecallKind;
-use polyfs_schema::vfs::{Call, OpenFlags};
+use polyfs_schema::vfs::{Call, LockKind, LockOwner, OpenFlags};
 
 use crate::calls::{self, File};
 use crate::cluster::{Cluster, Config, ROOT};
@@ -38,19 +39,47 @@ fn take_turn(cluster: &mut Cluster, mount: usize) -> u64 {
 }
 
 #[test]
-fn a_closed_file_changes_mounts_in_five_requests() {
+fn a_file_that_mounts_write_in_turn_is_passed_on_when_it_is_closed() {
     let (mut cluster, file) = setup();
     cluster.call(calls::release(file)).unwrap();
-    for turn in 0..8 {
+    let mut turn = |mount, size| {
         cluster.trace.clear();
-        assert_eq!(take_turn(&mut cluster, turn % 2), turn as u64);
-        // The first turns introduce the sessions.
-        if turn >= 3 {
-            assert_eq!(cluster.trace.recalls, [RecallKind::Flush, RecallKind::View]);
-            // The lookup, the request for the lease, their two acknowledgements, and the write.
-            assert_eq!(cluster.trace.sent.len(), 5, "{:?}", cluster.trace.sent);
-        }
-    }
+        assert_eq!(take_turn(&mut cluster, mount), size);
+        cluster.pass_millis(5);
+        (cluster.trace.recalls.clone(), cluster.trace.sent.len())
+    };
+    // The first turns introduce the sessions, and show that both write.
+    let costs = Vec::from_iter((0..8).map(|size| turn(usize::from(size % 2 == 1), size)));
+    // The lookup, the request for the lease, the acknowledgement of the view's recall, the write and the return.
+    assert_eq!(costs[4..], vec![(vec![RecallKind::View], 5); 4]);
+    // Once it is alone, a mount keeps the lease.
+    turn(1, 8);
+    assert_eq!(turn(1, 9), (vec![], 1));
+}
+
+/// Opens, locks, writes and closes the file. Returns the round trips until it has both the lock and the lease.
+fn take_locked_turn(cluster: &mut Cluster, mount: usize, ino: Ino) -> u128 {
+    let (owner, flags) = (LockOwner(1), OpenFlags::READ_WRITE);
+    cluster.call_on(mount, Call::GetAttr { ino }).unwrap();
+    let handle = calls::opened(cluster.call_on(mount, Call::Open { ino, flags }));
+    let (file, began) = ((ino, handle), cluster.now.mono);
+    let lock = calls::set_lock(ino, owner, calls::range(0, 9, LockKind::Exclusive), true);
+    cluster.call_on(mount, lock).unwrap();
+    (cluster.call_on(mount, Call::Revalidate { ino, handle })).unwrap();
+    let round_trips = cluster.now.mono.since(began).as_millis();
+    append(cluster, mount, file);
+    cluster.call_on(mount, calls::flush(file, owner)).unwrap();
+    cluster.call_on(mount, calls::release(file)).unwrap();
+    cluster.pass_millis(5);
+    round_trips
+}
+
+#[test]
+fn a_lease_that_was_passed_on_is_requested_together_with_the_lock() {
+    let (mut cluster, file) = setup();
+    cluster.call(calls::release(file)).unwrap();
+    let trips = Vec::from_iter((0..8).map(|turn| take_locked_turn(&mut cluster, turn % 2, file.0)));
+    assert_eq!(trips[4..], [2; 4], "{trips:?}");
 }
 
 #[test]

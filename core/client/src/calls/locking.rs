@@ -144,6 +144,7 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             }
             count_lock_call(parts, ino);
             runner::start_call(parts, id, LockCall::set(ino, owner, lock, wait));
+            lease::acquire_with_lock(&mut parts.content_context(), ino);
             if parts.unmount != Unmount::No {
                 parts.env.causes.set(id, IoCause::Unmounting);
                 runner::stop_lock_wait(parts, id, FsError::Io);

@@ -10,6 +10,7 @@ use polyfs_schema::volume::Setting;
 
 use super::queued::ContentCall;
 use super::{queue, replies, timeouts};
+use crate::content::leases::lease_state::Contention;
 use crate::content::leases::{grant, lease, pages};
 use crate::content::reads::prefetch;
 use crate::content::state::cache::OpenHandle;
@@ -280,7 +281,7 @@ pub(crate) fn flush(
 /// Starts write-back at an unlock, if mounts take turns at the file: the next holder would wait for it.
 pub(crate) fn write_back_for_next_holder(cx: &mut ContentContext<'_>, ino: Ino) {
     if let Some(file) = cx.files.by_ino.get_mut(&ino)
-        && file.lease.was_recalled
+        && file.lease.contention != Contention::None
         && file.has_bytes()
     {
         file.back.want_all();

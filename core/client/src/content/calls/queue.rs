@@ -307,6 +307,8 @@ fn forget_idle(cx: &mut ContentContext<'_>, ino: Ino) {
         return;
     }
     file.queue.shrink_to_fit();
+    lease::pass_on(cx, ino);
+    let file = cx.files.file(ino);
     let until = file.idle_since + IDLE_MAX;
     let held = file.lease.held;
     if held.is_some() && now < until {

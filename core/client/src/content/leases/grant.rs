@@ -10,7 +10,7 @@ use polyfs_schema::request::{
     RequestBody,
 };
 
-use super::lease_state::{Held, RecallStage};
+use super::lease_state::{Contention, Held, RecallStage};
 use super::{leaders, lease, outage, pages};
 use crate::content::calls::{queue, replies, timeouts};
 use crate::content::reads::positions::ReadPositions;
@@ -132,6 +132,10 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
         return hold_unused(cx, ino, &grant, route);
     }
     let changed_elsewhere = file.changed_elsewhere(&grant);
+    file.lease.contention = match changed_elsewhere && file.content.attr.is_some() {
+        true => Contention::TakingTurns,
+        false => file.lease.contention.min(Contention::Recalled),
+    };
     file.lease.stranded = None;
     file.lease.failed &= !is_fenced;
     if let (Some(end), Some(attr)) = (file.tail.on_grant(grant.attr.fence), &mut file.content.attr)

@@ -8,7 +8,7 @@ use polyfs_schema::request::{
     Claim, LeaseDone, LeaseKind, LeaseSerial, MetaQuery, RecallKind, RequestBody,
 };
 
-use super::lease_state::{Flush, RecallStage, Recalling};
+use super::lease_state::{Contention, Flush, RecallStage, Recalling};
 use super::pages;
 use crate::content::state::cache::ContentCache;
 use crate::content::state::context::ContentContext;
@@ -66,6 +66,28 @@ pub(crate) fn acquire_ahead(cx: &mut ContentContext<'_>, ino: Ino) {
         && !file.allows(file.min_lease(), now)
     {
         acquire(cx, ino, file.min_lease());
+    }
+}
+
+/// Requests a lease that was [passed on](pass_on) together with the next lock, which would otherwise wait for it afterwards.
+/// Only the first attempt does: further ones would take the lease from the lock's holder.
+pub(crate) fn acquire_with_lock(cx: &mut ContentContext<'_>, ino: Ino) {
+    if let Some(file) = cx.files.by_ino.get_mut(&ino)
+        && file.lease.contention == Contention::PassedOn
+    {
+        file.lease.contention = Contention::Recalled;
+        acquire_ahead(cx, ino);
+    }
+}
+
+/// Returns the exclusive lease of an idle file that mounts write in turn. That saves the next writer a recall.
+pub(in crate::content) fn pass_on(cx: &mut ContentContext<'_>, ino: Ino) {
+    let lease = &cx.files.file(ino).lease;
+    if lease.contention == Contention::TakingTurns
+        && let Some(held) = lease.held.filter(|held| held.kind == LeaseKind::Exclusive)
+        && release_if_closed(cx, ino, held.serial)
+    {
+        cx.files.file(ino).lease.contention = Contention::PassedOn;
     }
 }
 
@@ -220,7 +242,7 @@ pub(in crate::content) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
     }
 }
 
-/// Acknowledges a flush by returning the lease if the file is no longer in use, and returns whether it did. Otherwise each
+/// Returns the lease if the file is no longer in use, and returns whether it did. That also acknowledges a flush: otherwise each
 /// lookup and stat of the other mount would recall it again. The kernel's pages stay: the next open validates them.
 fn release_if_closed(cx: &mut ContentContext<'_>, ino: Ino, serial: LeaseSerial) -> bool {
     let now = cx.env.now.mono;

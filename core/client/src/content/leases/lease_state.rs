@@ -52,6 +52,19 @@ pub(in crate::content) struct Flush {
     pub(in crate::content) target: u64,
 }
 
+/// How other mounts have used a file since this one began to. It decides when the lease moves, never who may hold it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::content) enum Contention {
+    #[default]
+    None,
+    /// Another mount has wanted the lease.
+    Recalled,
+    /// Another mount changed the content between this one's last two grants, and will probably be the next writer.
+    TakingTurns,
+    /// The lease was therefore returned when the file was closed.
+    PassedOn,
+}
+
 /// A file's lease and the requests that concern it.
 #[derive(Debug, Default)]
 pub(in crate::content) struct LeaseState {
@@ -62,8 +75,7 @@ pub(in crate::content) struct LeaseState {
     /// The rest of the chunk map is being fetched.
     pub(in crate::content) mapping: bool,
     pub(in crate::content) recall: Option<Recalling>,
-    /// Another mount has wanted the lease since this one began to use the file.
-    pub(in crate::content) was_recalled: bool,
+    pub(in crate::content) contention: Contention,
     /// A write under it has failed, so it must be abandoned rather than released.
     pub(in crate::content) failed: bool,
     /// Grants up to this serial have been returned.

@@ -5,7 +5,7 @@ use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{LeaseDone, LeaseKind, Recall, RecallKind};
 
-use super::lease_state::{Flush, Held, RecallStage, Recalling};
+use super::lease_state::{Contention, Flush, Held, RecallStage, Recalling};
 use super::{lease, pages};
 use crate::content::calls::{queue, timeouts};
 use crate::content::state::context::ContentContext;
@@ -43,7 +43,9 @@ pub(crate) fn on_recall(cx: &mut ContentContext<'_>, node: NodeId, recall: Recal
     timeouts::report_recall_progress(cx, ino, serial);
     let file = cx.files.file(ino);
     file.tail.on_recall();
-    file.lease.was_recalled |= recall.want != RecallKind::Flush;
+    if recall.want != RecallKind::Flush {
+        file.lease.contention = file.lease.contention.max(Contention::Recalled);
+    }
     // The recall may name a later grant, from a retried request, and then covers ours too. A flush does not revoke that
     // grant: its own recall may still arrive first.
     if recall.want == RecallKind::Flush {
