@@ -264,7 +264,7 @@ impl Client {
     /// A node has announced a leader change, or the connection to it has closed. The driver follows it with `Input::Tick`.
     pub fn on_leader_change(&mut self, now: Now, node: NodeId) {
         self.advance(now);
-        leaders::review_dormancy(&mut self.parts.files, &mut self.parts.env, Some(node));
+        leaders::on_announcement(&mut self.parts.content_context(), node);
     }
 
     /// Whether the client only renews its session. Its timers may then be late by tens of milliseconds.

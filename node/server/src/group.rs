@@ -568,7 +568,7 @@ impl<R: Runtime> Driver<R> {
         self.end_leadership(&self.not_leader());
     }
 
-    /// A dormant mount sends no lease frames, so it would not notice that a new leader waits for it.
+    /// A new leader waits for the mounts. They would notice it only with their next lease frames, and dormant ones send none.
     fn announce_leader_change(&self) {
         let admitted = self.leading.iter().flat_map(|it| it.admitted_sessions());
         for session in self.followers.and(admitted) {

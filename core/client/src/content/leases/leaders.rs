@@ -214,6 +214,16 @@ pub(crate) fn review_dormancy(files: &mut ContentCache, env: &mut Env, changed: 
     }
 }
 
+/// A node has announced a leader change. A new leader holds back other mounts' requests until this one has reasserted its
+/// leases, so the frame that finds it does not wait for the next renewal.
+pub(crate) fn on_announcement(cx: &mut ContentContext<'_>, node: NodeId) {
+    if cx.files.leaders.dormancy.is_dormant() {
+        review_dormancy(cx.files, cx.env, Some(node));
+    } else if !cx.files.leaders.led.is_empty() && !cx.env.is_rescuer() {
+        send_frame(cx, node, Vec::new());
+    }
+}
+
 /// A dormant mount still sends requests, such as responses to recalls. One that has to wait needs frames: the leader counts
 /// that time only while its leadership is confirmed.
 pub(crate) fn watch_requests(cx: &mut ContentContext<'_>) {
@@ -349,17 +359,12 @@ fn suspect_unresponsive(cx: &mut ContentContext<'_>) {
         .retain(|_, frame| now.since(frame.sent) < FRAME_LIFE);
     let mut silent = Vec::new();
     for frame in leaders.frames.values() {
+        // This runs once an interval, so a LAN's round trips must not postpone the suspicion by a whole one.
+        let timeout = cx.env.links.timeout(frame.node, LEASE_RENEWAL);
+        let limit = (timeout.saturating_sub(PROBE_PAUSE)).clamp(LEASE_RENEWAL, SILENCE_MAX);
         for (group, led) in &leaders.led {
             let unheard = led.node == frame.node && led.heard <= frame.sent;
-            if unheard
-                && frame.regions.contains(group)
-                && now.since(frame.sent)
-                    >= cx
-                        .env
-                        .links
-                        .timeout(frame.node, LEASE_RENEWAL)
-                        .min(SILENCE_MAX)
-            {
+            if unheard && frame.regions.contains(group) && now.since(frame.sent) >= limit {
                 silent.push((*group, led.node));
             }
         }
