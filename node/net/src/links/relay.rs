@@ -183,6 +183,9 @@ impl<R: Runtime> Links<R> {
             }
             return;
         };
+        if !padding.is_empty() {
+            self.test_crossed(to, &conn);
+        }
         let incoming = TunnelMessage::Incoming {
             origin: self.endpoint_of(&from),
             principal: from.principal(),
@@ -210,6 +213,20 @@ impl<R: Runtime> Links<R> {
             };
             if let Err(error) = sent {
                 return tracing::info!(%to, %error, "closing a tunnel");
+            }
+        }
+    }
+
+    /// If both nodes dialled at once, the peer's heartbeats may use another connection than `used`. It must stall too if large
+    /// packets are lost.
+    fn test_crossed(&self, peer: NodeId, used: &Conn) {
+        let conns = (self.inner.peers.lock().get(&peer)).map(|it| it.conns.clone());
+        for conn in conns.into_iter().flatten() {
+            if conn.relay().is_none() && conn.number() != used.number() {
+                let links = self.clone();
+                self.inner.runtime.spawn(async move {
+                    links.echoes(&conn).await;
+                });
             }
         }
     }
