@@ -84,7 +84,7 @@ pub struct Window {
     shortest: Option<(Duration, Instant)>,
     last_ack: Instant,
     /// When the latest waits for a retransmission ended, newest first.
-    losses: [Option<Instant>; 3],
+    losses: [Option<Instant>; 4],
     /// The latest such wait, until it is taken.
     loss: Option<Range<Instant>>,
 }
@@ -116,7 +116,7 @@ impl Window {
             is_yielding: false,
             shortest: None,
             last_ack: now,
-            losses: [None; 3],
+            losses: [None; 4],
             loss: None,
         }
     }
@@ -157,11 +157,14 @@ impl Window {
         self.delay >= target / 3
     }
 
-    /// Whether it waits for a retransmission, and has recently done so several times.
+    /// Whether it waits for a retransmission or just has, and has recently done so several times before.
     #[must_use]
     pub fn is_losing_packets(&self, now: Instant) -> bool {
-        let is_repeated = self.losses[2].is_some_and(|at| now.since(at) < LOSSES_WITHIN);
-        is_repeated && self.awaits_retransmission_since(now).is_some()
+        let is_within =
+            |index: usize, span| self.losses[index].is_some_and(|at| now.since(at) < span);
+        // The shortest wait ends too soon after it counts for a periodic check to see it.
+        is_within(2, LOSSES_WITHIN) && self.awaits_retransmission_since(now).is_some()
+            || is_within(3, LOSSES_WITHIN) && is_within(0, RETRANSMISSION * 2)
     }
 
     /// The latest wait for a retransmission that has ended since the last call.
@@ -252,7 +255,8 @@ impl Window {
     pub fn acknowledged(&mut self, now: Instant, arrived: Instant) -> Option<usize> {
         if let Some(began) = self.awaits_retransmission_since(now) {
             self.loss = Some(began..now);
-            self.losses = [Some(now), self.losses[0], self.losses[1]];
+            self.losses.rotate_right(1);
+            self.losses[0] = Some(now);
         }
         self.last_ack = now;
         let flight = self.flights.pop_front()?;
@@ -389,6 +393,8 @@ mod tests {
         let mut near = Path::new();
         let verdicts = [1, 210, 210, 210, 1, 210].map(|millis| ping(&mut near, millis));
         assert_eq!(verdicts, [false, false, false, false, false, true]);
+        let is_losing_after = |span| near.window.is_losing_packets(near.now + span);
+        assert!(is_losing_after(RETRANSMISSION) && !is_losing_after(RETRANSMISSION * 2));
         let wait = near.now - Duration::from_millis(210)..near.now;
         assert_eq!(near.window.take_retransmission(), Some(wait));
         assert_eq!(near.window.take_retransmission(), None);

@@ -201,7 +201,7 @@ pub struct Route {
     now: Instant,
     paths: Paths,
     wanted_until: Instant,
-    /// Until when [`Input::Late`] applies.
+    /// Until when [`Input::Late`], or a mount's [`Paths::is_losing_packets`], applies.
     late_until: Instant,
     dialling_since: Option<Instant>,
     dials: Retry,
@@ -277,7 +277,9 @@ impl Route {
     /// Decides the next actions.
     pub fn handle_input(&mut self, now: Instant, mut paths: Paths, input: Input) -> Vec<Action> {
         self.now = now;
-        if input == Input::Late {
+        // A relay helps only if neither end is at fault. A node can tell, and a mount must try. A lossy link works between
+        // its losses, which must not end the search.
+        if input == Input::Late || !self.is_node && paths.is_losing_packets {
             self.late_until = now + WANTED_FOR;
         }
         if paths.relay != self.paths.relay {
@@ -286,11 +288,7 @@ impl Route {
         let is_tried = paths.relay.is_some() && now.since(self.relayed_at) >= RELAY_TRIAL;
         let is_late = now < self.late_until && (paths.relay.is_none() || is_tried);
         self.is_relay_late = is_late && is_tried && !paths.is_stalled;
-        // A relay helps only if neither end is at fault. A node can tell, and a mount must try.
-        paths.is_stalled |= match self.is_node {
-            true => is_late,
-            false => paths.is_losing_packets,
-        };
+        paths.is_stalled |= is_late;
         self.observe(paths);
         let mut actions = Vec::new();
         self.record(input, &mut actions);

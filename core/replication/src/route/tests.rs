@@ -230,6 +230,7 @@ fn a_mount_leaves_a_lossy_link_but_a_node_waits_for_its_detector() {
         model.run(100);
         model.paths.is_losing_packets = true;
         model.feed(Input::Changed);
+        model.paths.is_losing_packets = false;
         model.run(400);
         assert_eq!(model.paths.relay, relay, "is a node: {is_node}");
     }
