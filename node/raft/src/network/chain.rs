@@ -14,6 +14,7 @@ use polyfs_replication::forwarding::{
     self, Bottleneck, Follower, Lag, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT,
     WriterMatch,
 };
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::raft::PayloadSource;
 use polyfs_schema::time::Instant;
@@ -254,9 +255,12 @@ impl<R: Runtime> ChainLink<R> {
             let (conn, progress) = (&member.conn, member.progress.lock());
             let is_stalled =
                 !progress.in_flight.is_empty() && now.since(progress.since) >= stall_timeout;
+            // An outlier may keep acknowledging, but every commit would wait for it at the head of the chain.
+            let report = (self.network.log.detector()).with(|it, now| it.peer(now, member.node));
             Follower {
                 id: *id,
                 can_forward: !is_stalled
+                    && report.is_none_or(|it| it.fitness < Fitness::Slow)
                     && conn.stats().is_responsive()
                     && !chain.is_suspended(now, *id),
                 writer: conn
