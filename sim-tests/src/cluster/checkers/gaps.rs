@@ -1,5 +1,5 @@
-//! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s. If the node or one link
-//! only half fails, the bound is 5 s, since the fault must first be told apart from load.
+//! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s, also if the node or one
+//! link only half fails.
 //!
 //! Owns which faults count as that. A mount in that node goes with it, unless only a link is cut. The calls of all others
 //! are judged.
@@ -14,7 +14,6 @@ use crate::cluster::programs::INSIDE;
 use crate::cluster::{Cluster, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
-const GRAY_GAP_MAX: Duration = Duration::from_secs(5);
 /// A simulated connection delivers for this long without acknowledgements, so a leader that hears nobody keeps its followers.
 /// TCP stops sending new data at its first retransmission timeout.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(6);
@@ -35,13 +34,6 @@ impl Fault {
     fn gap_max(self) -> Duration {
         match self {
             Self::OneWay => UNACKNOWLEDGED_MAX + GAP_MAX,
-            Self::PairCut
-            | Self::SlowSyncs
-            | Self::SlowDataDisk
-            | Self::SlowReads
-            | Self::Starved
-            | Self::Lossy
-            | Self::LargeFramesLost => GRAY_GAP_MAX,
             _ => GAP_MAX,
         }
     }
