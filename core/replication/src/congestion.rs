@@ -10,6 +10,8 @@ use core::time::Duration;
 
 use polyfs_schema::time::Instant;
 
+use crate::route::STALL;
+
 /// The window of a new or long idle connection.
 const INITIAL_BYTES: usize = 32 << 10;
 /// The smallest window. It is also added to every estimate, so that connections sharing a link converge on equal shares.
@@ -32,7 +34,7 @@ const MEASURE_EVERY: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_millis(200);
 /// A wait that exceeds two round trips by this much may be a TCP retransmission. Flow control queues less.
 pub(crate) const RETRANSMISSION: Duration = Duration::from_millis(180);
-/// A path that has had three such waits within this time loses packets.
+/// Such waits add up for this long.
 const LOSSES_WITHIN: Duration = Duration::from_secs(8);
 
 /// A fragment or ping that is not acknowledged yet.
@@ -83,8 +85,8 @@ pub struct Window {
     /// The shortest recent round trip, and its time. Unlike `unloaded`, it outlasts the queues of other connections.
     shortest: Option<(Duration, Instant)>,
     last_ack: Instant,
-    /// When the latest waits for a retransmission ended, newest first.
-    losses: [Option<Instant>; 4],
+    /// When the latest waits for a retransmission ended and how long they took, newest first.
+    losses: [Option<(Instant, Duration)>; 4],
     /// The latest such wait, until it is taken.
     loss: Option<Range<Instant>>,
 }
@@ -157,14 +159,18 @@ impl Window {
         self.delay >= target / 3
     }
 
-    /// Whether it waits for a retransmission or just has, and has recently done so several times before.
+    /// Whether it waits for a retransmission or just has, and its recent waits together were as long as a stall.
     #[must_use]
     pub fn is_losing_packets(&self, now: Instant) -> bool {
-        let is_within =
-            |index: usize, span| self.losses[index].is_some_and(|at| now.since(at) < span);
+        let ended = self.losses.iter().flatten();
+        let ended = ended.map(|(at, wait)| (now.since(*at), *wait));
+        let ongoing = self.awaits_retransmission_since(now);
+        let ongoing = ongoing.map(|began| (Duration::ZERO, now.since(began)));
+        let waits = ended.chain(ongoing).filter(|(age, _)| *age < LOSSES_WITHIN);
         // The shortest wait ends too soon after it counts for a periodic check to see it.
-        is_within(2, LOSSES_WITHIN) && self.awaits_retransmission_since(now).is_some()
-            || is_within(3, LOSSES_WITHIN) && is_within(0, RETRANSMISSION * 2)
+        waits.clone().any(|(age, _)| age < RETRANSMISSION * 2)
+            && waits.clone().count() > 1
+            && waits.map(|(_, wait)| wait).sum::<Duration>() >= STALL
     }
 
     /// The latest wait for a retransmission that has ended since the last call.
@@ -256,7 +262,7 @@ impl Window {
         if let Some(began) = self.awaits_retransmission_since(now) {
             self.loss = Some(began..now);
             self.losses.rotate_right(1);
-            self.losses[0] = Some(now);
+            self.losses[0] = Some((now, now.since(began)));
         }
         self.last_ack = now;
         let flight = self.flights.pop_front()?;
@@ -400,6 +406,8 @@ mod tests {
         assert_eq!(near.window.take_retransmission(), None);
         near.now = near.now + LOSSES_WITHIN;
         assert!(!ping(&mut near, 210), "old losses count");
+        near.now = near.now + LOSSES_WITHIN;
+        assert_eq!([900, 210].map(|it| ping(&mut near, it)), [false, true]);
         let mut distant = Path::new();
         assert!((0..20).all(|_| !ping(&mut distant, 300)));
     }

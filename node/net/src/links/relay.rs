@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
@@ -25,6 +26,8 @@ static ECHO: [u8; 10_000] = [0; 10_000];
 /// Pads the messages that open a tunnel around a stalled connection. It exceeds an Ethernet frame, and is shorter than
 /// [`ECHO`] because a search sends several at once.
 const PADDING_BYTES: usize = 2_000;
+/// A relay first tests its link with up to so many round trips in this time. At a loss of 15%, 1% of such tests see none.
+const LOSS_TEST: (u32, Duration) = (16, Duration::from_millis(40));
 
 /// A tunnel whose target awaits a handshake.
 pub(super) struct Offer {
@@ -185,6 +188,7 @@ impl<R: Runtime> Links<R> {
         };
         if !padding.is_empty() {
             self.test_crossed(to, &conn);
+            self.await_losses(&conn).await;
         }
         let incoming = TunnelMessage::Incoming {
             origin: self.endpoint_of(&from),
@@ -231,6 +235,19 @@ impl<R: Runtime> Links<R> {
         }
     }
 
+    /// Delays the offer of a relay whose own link loses packets, such as the node on the origin's machine. The first offer
+    /// wins, and a single round trip over such a link usually succeeds.
+    async fn await_losses(&self, conn: &Arc<Conn>) {
+        let now = || self.inner.runtime.now().mono;
+        let (rounds, span) = LOSS_TEST;
+        let end = now() + span;
+        for _ in 0..rounds {
+            if now() + conn.stats().round_trip >= end || !self.echoes_bytes(conn, 1).await {
+                break;
+            }
+        }
+    }
+
     /// The origin's part: asks one node to relay.
     pub(super) async fn request_offer(&self, relay: NodeId, to: NodeId) -> Option<Offer> {
         let conn = self.reach_directly(relay).await?;
@@ -259,12 +276,16 @@ impl<R: Runtime> Links<R> {
 
     /// Whether a large packet crosses the connection in both directions.
     pub(super) async fn echoes(&self, conn: &Arc<Conn>) -> bool {
-        let echo = Bytes::from_static(&ECHO);
+        self.echoes_bytes(conn, ECHO.len()).await
+    }
+
+    async fn echoes_bytes(&self, conn: &Arc<Conn>, len: usize) -> bool {
+        let echo = Bytes::from_static(&ECHO[..len]);
         let Some(mut tunnel) = self.open_tunnel(conn, TunnelMessage::Echo, echo) else {
             return false;
         };
         let echoed = R::Async::timeout(self.deadline(REQUEST_DEADLINE), tunnel.next()).await;
-        matches!(echoed, Ok(Some((_, payload))) if payload.len() == ECHO.len())
+        matches!(echoed, Ok(Some((_, payload))) if payload.len() == len)
     }
 
     fn open_tunnel(&self, on: &Arc<Conn>, first: TunnelMessage, payload: Bytes) -> Option<Tunnel> {
