@@ -356,8 +356,7 @@ impl Controller {
 
     /// Records a node's counts of commits, by which leaders follow their writers.
     pub fn count_commits(&mut self, now: Instant, counts: &[CommitCount]) {
-        // A pass over many groups is too expensive to repeat for each of them.
-        if self.commit_sources.record(now, counts) && self.next_pass <= now + PASS_INTERVAL {
+        if self.commit_sources.record(now, counts) {
             self.next_pass = self.next_pass.min(now);
         }
     }

@@ -139,3 +139,33 @@ fn a_file_that_is_opened_from_its_view_outlives_an_unlink() {
         "x"
     );
 }
+
+#[test]
+fn a_mount_that_only_polls_a_lock_takes_the_holders_lease_at_most_once() {
+    let (mut cluster, (ino, first)) = setup();
+    cluster.call(calls::release((ino, first))).unwrap();
+    for turn in 0..6 {
+        take_locked_turn(&mut cluster, turn % 2, ino);
+    }
+    let (owner, flags) = (LockOwner(1), OpenFlags::READ_WRITE);
+    let lock = calls::set_lock(ino, owner, calls::range(0, 9, LockKind::Exclusive), false);
+    let open = |cluster: &mut Cluster, mount| {
+        (
+            ino,
+            calls::opened(cluster.call_on(mount, Call::Open { ino, flags })),
+        )
+    };
+    let held = open(&mut cluster, 0);
+    cluster.call(lock.clone()).unwrap();
+    let mut lost = 0;
+    for _ in 0..6 {
+        append(&mut cluster, 0, held);
+        cluster.trace.clear();
+        let polled = open(&mut cluster, 1);
+        cluster.call_on(1, lock.clone()).unwrap_err();
+        cluster.pass_millis(10);
+        cluster.call_on(1, calls::release(polled)).unwrap();
+        lost += usize::from(cluster.trace.recalls.contains(&RecallKind::Release));
+    }
+    assert!(lost <= 1, "{lost} times");
+}

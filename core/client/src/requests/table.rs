@@ -505,19 +505,18 @@ impl Requests {
         None
     }
 
-    /// Resends a region's waiting requests to its new leader. A deposed one refuses those that it has only after a sync, for
-    /// which its slow disk may have cost it the leadership.
+    /// Resends a region's waiting requests to its new leader.
     pub(crate) fn redirect_to(&mut self, regions: &RegionMap, group: GroupId, node: NodeId) {
         let mut hurried = Vec::new();
         for (id, pending) in &mut self.open {
             let line = regions.find(pending.space, pending.place);
             let last = pending.retry.messages.last();
             let flight = last.and_then(|message| self.flights.get(message));
-            let is_due = match flight {
-                Some(flight) => flight.node != node,
-                None => pending.retry.attempt > 0 || pending.retry.counted.is_some(),
-            };
-            if line.is_some_and(|line| line.group == group) && is_due {
+            let elsewhere = flight.is_none_or(|flight| flight.node != node);
+            if line.is_some_and(|line| line.group == group)
+                && (pending.retry.attempt > 0 || pending.retry.counted.is_some())
+                && elsewhere
+            {
                 pending.retry.failed = None;
                 hurried.push(*id);
             }

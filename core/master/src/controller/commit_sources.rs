@@ -9,6 +9,7 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::time::Instant;
 use polyfs_schema::writer::CommitCount;
 
+use super::PASS_INTERVAL;
 use crate::state::TABLE_MAX;
 
 /// A window with fewer commits is skipped. The deferred mtimes of a database are not worth a metadata failover.
@@ -58,12 +59,20 @@ impl History {
 
 /// The sources of the regions with recent commits.
 #[derive(Clone)]
-pub(super) struct CommitSources(SortedMap<GroupId, History>);
+pub(super) struct CommitSources {
+    regions: SortedMap<GroupId, History>,
+    /// When a change last asked for a pass.
+    hurried: Option<Instant>,
+}
 
 impl CommitSources {
-    pub(super) const NONE: Self = Self(SortedMap::new());
+    pub(super) const NONE: Self = Self {
+        regions: SortedMap::new(),
+        hurried: None,
+    };
 
-    /// Records one window of a node's regions. The counts of each region are adjacent. Returns whether a steady source has changed.
+    /// Records one window of a node's regions. The counts of each region are adjacent. Returns whether a pass should follow
+    /// at once: a steady source has changed, and none did so in the last [`PASS_INTERVAL`].
     pub(super) fn record(&mut self, now: Instant, counts: &[CommitCount]) -> bool {
         let mut has_changed = false;
         for counts in counts.chunk_by(|a, b| a.group == b.group) {
@@ -72,21 +81,29 @@ impl CommitSources {
                 *machines.entry(count.machine).or_default() += u64::from(count.requests);
             }
             let (group, total) = (counts[0].group, machines.values().sum::<u64>());
-            if total >= COMMITS_MIN && (self.0.len() < TABLE_MAX || self.0.contains_key(&group)) {
+            if total >= COMMITS_MIN
+                && (self.regions.len() < TABLE_MAX || self.regions.contains_key(&group))
+            {
                 let main = machines.iter().find(|(_, it)| **it >= total - total / 4);
                 let source = main.and_then(|(machine, _)| *machine);
-                has_changed |= self.0.entry(group).or_default().add(now, source, total);
+                has_changed |= self
+                    .regions
+                    .entry(group)
+                    .or_default()
+                    .add(now, source, total);
             }
         }
-        has_changed
+        let is_due = has_changed && self.hurried.is_none_or(|at| now.since(at) >= PASS_INTERVAL);
+        self.hurried = is_due.then_some(now).or(self.hurried);
+        is_due
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, it| now.since(it.reported) < MEMORY);
+        self.regions.retain(|_, it| now.since(it.reported) < MEMORY);
     }
 
     /// The boot ID of the machine that has steadily sent three quarters of a region's commits.
     pub(super) fn steady(&self, group: GroupId) -> Option<u128> {
-        self.0.get(&group)?.steady
+        self.regions.get(&group)?.steady
     }
 }

@@ -133,7 +133,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     }
     let changed_elsewhere = file.changed_elsewhere(&grant);
     file.lease.contention = match changed_elsewhere && file.content.attr.is_some() {
-        true => Contention::TakingTurns,
+        true => Contention::TakingTurns(file.back.writes),
         false => file.lease.contention.min(Contention::Recalled),
     };
     file.lease.stranded = None;

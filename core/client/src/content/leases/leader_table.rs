@@ -73,6 +73,8 @@ pub(in crate::content) struct Leaders {
     pub(in crate::content) led: SortedMap<GroupId, LeaderState>,
     pub(super) frames: SortedMap<MessageId, Frame>,
     pub(super) frames_at: Option<Instant>,
+    /// The nodes that have announced a leader change since the last frames.
+    pub(super) announced: SortedSet<NodeId>,
     pub(in crate::content) dormancy: Dormancy,
     /// The regions that were told this session's volume unasked.
     pub(super) informed: SortedSet<GroupId>,

@@ -17,6 +17,7 @@ use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM};
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::request::{Assertion, Leadership};
+use polyfs_schema::time::Instant;
 
 use super::leader_table::{Frame, LeaderState};
 use crate::content::state::cache::ContentCache;
@@ -215,12 +216,20 @@ pub(crate) fn review_dormancy(files: &mut ContentCache, env: &mut Env, changed: 
 }
 
 /// A node has announced a leader change. A new leader holds back other mounts' requests until this one has reasserted its
-/// leases, so the frame that finds it does not wait for the next renewal.
+/// leases, so the frame that finds it does not wait for the next renewal. The announcements of many regions share one.
 pub(crate) fn on_announcement(cx: &mut ContentContext<'_>, node: NodeId) {
     if cx.files.leaders.dormancy.is_dormant() {
         review_dormancy(cx.files, cx.env, Some(node));
-    } else if !cx.files.leaders.led.is_empty() && !cx.env.is_rescuer() {
-        send_frame(cx, node, Vec::new());
+    } else {
+        cx.files.leaders.announced.insert(node);
+        send_frames_by(cx, cx.env.now.mono + PROBE_PAUSE / 2);
+    }
+}
+
+fn send_frames_by(cx: &mut ContentContext<'_>, at: Instant) {
+    if cx.files.leaders.frames_at > Some(at) {
+        cx.files.leaders.frames_at = Some(at);
+        cx.env.timers.set(at, Wake::Leases);
     }
 }
 
@@ -228,12 +237,8 @@ pub(crate) fn on_announcement(cx: &mut ContentContext<'_>, node: NodeId) {
 /// that time only while its leadership is confirmed.
 pub(crate) fn watch_requests(cx: &mut ContentContext<'_>) {
     let check_at = cx.env.now.mono + LEASE_RENEWAL;
-    if cx.files.leaders.dormancy.is_dormant()
-        && cx.files.leaders.frames_at > Some(check_at)
-        && !has_no_work(cx)
-    {
-        cx.files.leaders.frames_at = Some(check_at);
-        cx.env.timers.set(check_at, Wake::Leases);
+    if cx.files.leaders.dormancy.is_dormant() && !has_no_work(cx) {
+        send_frames_by(cx, check_at);
     }
 }
 
@@ -265,10 +270,8 @@ fn drive_dormant(cx: &mut ContentContext<'_>) {
 /// A grant has arrived. If that used up much of its term, the regular renewal could come too late.
 pub(super) fn renew_grant(cx: &mut ContentContext<'_>, route: &Route) {
     let now = cx.env.now.mono;
-    let is_old = now.since(route.sent) >= LEASE_RENEWAL;
-    if is_old && cx.files.leaders.frames_at > Some(now + EARLY_RENEWAL) {
-        cx.files.leaders.frames_at = Some(now + EARLY_RENEWAL);
-        cx.env.timers.set(now + EARLY_RENEWAL, Wake::Leases);
+    if now.since(route.sent) >= LEASE_RENEWAL {
+        send_frames_by(cx, now + EARLY_RENEWAL);
     }
     drive(cx);
 }
@@ -308,8 +311,9 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
         return drive_dormant(cx);
     }
     cx.files.leaders.dormancy.leave();
+    let mut nodes = core::mem::take(&mut cx.files.leaders.announced);
     let leaders = &cx.files.leaders;
-    let mut nodes: SortedSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
+    nodes.extend(leaders.led.values().map(|led| led.node));
     // An idle region's new leader also waits for this mount, which would not otherwise find it.
     let unsure =
         |(_, led): &(&GroupId, &LeaderState)| led.suspected || is_idle(cx.files, cx.env, led);

@@ -82,12 +82,17 @@ pub(crate) fn acquire_with_lock(cx: &mut ContentContext<'_>, ino: Ino) {
 
 /// Returns the exclusive lease of an idle file that mounts write in turn. That saves the next writer a recall.
 pub(in crate::content) fn pass_on(cx: &mut ContentContext<'_>, ino: Ino) {
-    let lease = &cx.files.file(ino).lease;
-    if lease.contention == Contention::TakingTurns
-        && let Some(held) = lease.held.filter(|held| held.kind == LeaseKind::Exclusive)
+    let file = cx.files.file(ino);
+    if matches!(file.lease.contention, Contention::TakingTurns(before) if before < file.back.writes)
+        && let Some(held) = file
+            .lease
+            .held
+            .filter(|held| held.kind == LeaseKind::Exclusive)
         && release_if_closed(cx, ino, held.serial)
     {
-        cx.files.file(ino).lease.contention = Contention::PassedOn;
+        // Only a new grant can make the content valid again.
+        let file = cx.files.file(ino);
+        (file.lease.contention, file.content.inline) = (Contention::PassedOn, None);
     }
 }
 

@@ -59,9 +59,10 @@ pub(in crate::content) enum Contention {
     None,
     /// Another mount has wanted the lease.
     Recalled,
-    /// Another mount changed the content between this one's last two grants, and will probably be the next writer.
-    TakingTurns,
-    /// The lease was therefore returned when the file was closed.
+    /// Another mount changed the content between this one's last two grants, and will probably be the next writer. It has
+    /// the number of this mount's last write before the grant.
+    TakingTurns(u64),
+    /// The lease was therefore returned when this mount had written and closed the file.
     PassedOn,
 }
 
