@@ -406,8 +406,9 @@ mod tests {
         assert_eq!(near.window.take_retransmission(), None);
         near.now = near.now + LOSSES_WITHIN;
         assert!(!ping(&mut near, 210), "old losses count");
-        near.now = near.now + LOSSES_WITHIN;
-        assert_eq!([900, 210].map(|it| ping(&mut near, it)), [false, true]);
+        let mut near = Path::new();
+        let verdicts = [1, 900, 210].map(|millis| ping(&mut near, millis));
+        assert_eq!(verdicts, [false, false, true], "long waits count more");
         let mut distant = Path::new();
         assert!((0..20).all(|_| !ping(&mut distant, 300)));
     }

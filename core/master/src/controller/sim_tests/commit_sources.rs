@@ -80,6 +80,8 @@ fn a_leader_does_not_follow_its_writer_to_a_slow_node() {
     let mut shared = Shared::new(3);
     let [writer, _] = shared.followers();
     shared.world.elastic.fitness.insert(writer, Fitness::Slow);
+    // The master learns that with the next heartbeat, which a burst would overtake.
+    shared.world.run(1);
     assert_eq!(shared.commit(&[(writer, 100)], 30), 0);
 }
 
