@@ -53,7 +53,7 @@ enum Task {
     Accept(accept::Arguments),
     /// Run seeds of a simulation, each range in processes of its own
     Sim(sim::Arguments),
-    /// Run what takes too long for CI: more seeds, longer sequences, fuzzing, every workload under every fault; takes hours, and can be resumed
+    /// Run a fresh sample of what takes too long for CI: seeds, planted bugs, fuzzing, real clusters under faults
     Nightly(nightly::Arguments),
     /// Build with a rule broken on purpose and see that its finder notices
     Planted(planted::Arguments),

@@ -8,10 +8,11 @@ use super::setup::Setup;
 use super::suite::Suite;
 use crate::jepsen;
 
-const RUNS: u64 = 6;
-const RUN_TIME: Duration = Duration::from_secs(300);
+const RUNS: u64 = 30;
+const RUN_TIME: Duration = Duration::from_mins(1);
+const RUN_LIMIT: Duration = Duration::from_mins(6);
 /// More than one run can use.
-const SEEDS_PER_RUN: u64 = 1000;
+const SEEDS_PER_RUN: u64 = 300;
 
 /// Each item is named after its first seed.
 pub(super) fn open(setup: Setup<'_>) -> Suite<'_> {
@@ -21,17 +22,16 @@ pub(super) fn open(setup: Setup<'_>) -> Suite<'_> {
         let flag = setup.binary_flag();
         format!("cargo run -p polyfs-jepsen -- {}{flag}", arguments(seed))
     };
-    let suite = Suite::new("runs", seeds, replay, move || {
+    Suite::new("runs", seeds, replay, move || {
         let program = jepsen::build(&setup.workspace.root, &setup.workspace.target)?;
         let binary = setup.binary()?;
         Ok(move |seed: &str, _| {
             let mut command = process::command(&program);
             command.args(arguments(seed).split(' '));
             command.arg("--binary").arg(&binary);
-            Ok(process::check("the exerciser", &mut command, 2 * RUN_TIME)
+            Ok(process::check("the exerciser", &mut command, RUN_LIMIT)
                 .map(drop)
                 .into())
         })
-    });
-    suite.seeded().item_time(RUN_TIME)
+    })
 }

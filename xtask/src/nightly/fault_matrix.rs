@@ -51,8 +51,7 @@ pub(super) fn open(setup: Setup<'_>, metadata: Metadata) -> Result<Suite<'_>> {
             Ok(Outcome::passed(1))
         })
     });
-    let time = Duration::from_secs(SECONDS);
-    Ok(suite.seeded().jobs(2).item_time(time))
+    Ok(suite.jobs(2))
 }
 
 /// Moves a failed cell's output to where a retry does not replace it. Returns a line that says where.
@@ -78,7 +77,6 @@ fn remove_output(directory: &Path) {
     }
 }
 
-/// The cells, diagonal by diagonal, so that a part that is cut short has met each workload and each nemesis.
 fn cells(list: &str) -> Result<Vec<String>> {
     fn names(section: &str) -> Vec<&str> {
         let rows = section.lines().filter(|line| line.starts_with("  "));
@@ -89,15 +87,9 @@ fn cells(list: &str) -> Result<Vec<String>> {
         .split_once("workloads:\n")
         .and_then(|(_, rest)| rest.split_once("\nnemeses:\n"))
         .context("`polyfs-jepsen list` names no nemeses")?;
-    let (workloads, nemeses) = (names(workloads), names(nemeses));
-    let mut cells = Vec::new();
-    for shift in 0..workloads.len() {
-        for (index, nemesis) in nemeses.iter().enumerate() {
-            let workload = workloads[(index + shift) % workloads.len()];
-            cells.push(format!("{workload}/{nemesis}"));
-        }
-    }
-    Ok(cells)
+    let nemeses = names(nemeses);
+    let row = |workload| nemeses.iter().map(move |it| format!("{workload}/{it}"));
+    Ok(names(workloads).into_iter().flat_map(row).collect())
 }
 
 #[cfg(test)]
@@ -105,9 +97,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cell_comes_once_and_the_first_ones_cover_both_axes() {
+    fn every_cell_comes_once() {
         let list = "scenarios:\n  s  one\nworkloads:\n  a  one\n  b  two\nnemeses:\n  x  one\n  y  two\n  z  three\n";
-        let expected = ["a/x", "b/y", "a/z", "b/x", "a/y", "b/z"];
+        let expected = ["a/x", "a/y", "a/z", "b/x", "b/y", "b/z"];
         assert_eq!(cells(list).unwrap(), expected);
     }
 }

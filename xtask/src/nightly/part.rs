@@ -1,4 +1,4 @@
-//! The parts of a run: their order, their default budgets and their suites.
+//! The parts of a run: their order, their shares of a sampled run and their suites.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::ValueEnum as _;
 use polyfs_processes::metadata::Metadata::{Deferred, Replicated};
 
-use super::setup::{Options, Setup};
+use super::setup::Setup;
 use super::suite::{Outcome, Suite};
 use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak, systemd_hosts};
 use crate::accept::Group;
@@ -16,7 +16,7 @@ use crate::{arm64, fuzz, kernels, planted};
 
 const FUZZ_SECONDS: u64 = 60;
 
-/// The parts, in their order.
+/// The parts, in their order and at their full size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Part {
     /// Every test with all its seeds, and the long tests that `cargo test` ignores
@@ -33,6 +33,8 @@ pub(super) enum Part {
     Clusters,
     /// 1,000 seeds of clusters with all features
     Features,
+    /// 200 seeds of each simulation of a machine or link that half fails
+    Gray,
     /// Every sequence of three operations, with every power cut
     Sequences,
     /// Every planted bug
@@ -71,14 +73,14 @@ type Open = for<'a> fn(Setup<'a>) -> Result<Suite<'a>>;
 
 /// How a part runs.
 pub(super) struct Definition {
-    /// Its share of the twelve hours.
-    pub(super) budget: Duration,
+    /// How long a sample starts items. With none, it runs one item.
+    pub(super) share: Duration,
     pub(super) open: Open,
 }
 
 const fn minutes(minutes: u64, open: Open) -> Definition {
     Definition {
-        budget: Duration::from_secs(minutes * 60),
+        share: Duration::from_mins(minutes),
         open,
     }
 }
@@ -91,46 +93,36 @@ impl Part {
 
     pub(super) fn definition(self) -> Definition {
         match self {
-            Self::Tests => minutes(75, ignored_tests::long),
-            Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Replicated, 4_000)),
-            Self::Controller => minutes(5, |it| {
+            Self::Tests => minutes(6, ignored_tests::long),
+            Self::Machines => minutes(1, |it| seeds::open(it, Floor::Machine, Replicated, 4_000)),
+            Self::Controller => minutes(1, |it| {
                 seeds::open(it, Floor::Controller, Replicated, 5_000)
             }),
-            Self::Scale => minutes(5, ignored_tests::scale),
-            Self::Nodes => minutes(5, |it| seeds::open(it, Floor::Node, Replicated, 200)),
-            Self::Clusters => minutes(20, |it| seeds::open(it, Floor::Cluster, Replicated, 500)),
-            Self::Features => minutes(55, |it| seeds::open(it, Floor::Features, Replicated, 1_000)),
-            Self::Sequences => minutes(15, seeds::sequences),
-            Self::Planted => minutes(50, planted_bugs),
-            Self::Fuzz => minutes(10, fuzz_targets),
-            Self::Jepsen => minutes(70, |it| fault_matrix::open(it, Replicated)),
-            Self::Soak => minutes(60, soak::open),
-            Self::Exerciser => minutes(30, |it| Ok(exerciser::open(it))),
-            Self::Kernels => minutes(35, debian_kernels),
-            Self::Arm64 => minutes(15, emulated_arm64),
-            Self::Upgrade => minutes(15, acceptance::upgrade),
-            Self::Accept => minutes(100, |it| acceptance::open(it, Group::Long)),
-            Self::Docker28 => minutes(15, |it| acceptance::open(it, Group::Docker28)),
-            Self::SystemdHosts => minutes(60, |it| Ok(systemd_hosts::open(it))),
+            Self::Scale => minutes(0, ignored_tests::scale),
+            Self::Nodes => minutes(1, |it| seeds::open(it, Floor::Node, Replicated, 200)),
+            Self::Clusters => minutes(4, |it| seeds::open(it, Floor::Cluster, Replicated, 500)),
+            Self::Features => minutes(6, |it| seeds::open(it, Floor::Features, Replicated, 1_000)),
+            Self::Gray => minutes(4, ignored_tests::gray),
+            Self::Sequences => minutes(1, seeds::sequences),
+            Self::Planted => minutes(3, planted_bugs),
+            Self::Fuzz => minutes(2, fuzz_targets),
+            Self::Jepsen => minutes(6, |it| fault_matrix::open(it, Replicated)),
+            Self::Soak => minutes(0, soak::open),
+            Self::Exerciser => minutes(2, |it| Ok(exerciser::open(it))),
+            Self::Kernels => minutes(0, debian_kernels),
+            Self::Arm64 => minutes(0, emulated_arm64),
+            Self::Upgrade => minutes(1, acceptance::upgrade),
+            Self::Accept => minutes(10, |it| acceptance::open(it, Group::Long)),
+            Self::Docker28 => minutes(1, |it| acceptance::open(it, Group::Docker28)),
+            Self::SystemdHosts => minutes(0, |it| Ok(systemd_hosts::open(it))),
             Self::DeferredMachines => {
-                minutes(10, |it| seeds::open(it, Floor::Machine, Deferred, 4_000))
+                minutes(1, |it| seeds::open(it, Floor::Machine, Deferred, 4_000))
             }
             Self::DeferredClusters => {
-                minutes(15, |it| seeds::open(it, Floor::Cluster, Deferred, 500))
+                minutes(1, |it| seeds::open(it, Floor::Cluster, Deferred, 500))
             }
-            Self::DeferredJepsen => minutes(25, |it| fault_matrix::open(it, Deferred)),
-            Self::DeferredAccept => minutes(15, |it| acceptance::open(it, Group::Deferred)),
-        }
-    }
-
-    /// Whether the options select only some of its items.
-    pub(super) fn is_filtered_by(self, options: &Options) -> bool {
-        let has_tests = !options.kernels.tests.is_empty();
-        match self {
-            Self::Kernels => has_tests || options.kernels.kernel.is_some(),
-            Self::Arm64 => has_tests,
-            Self::Upgrade => !options.old_binary.is_empty(),
-            _ => false,
+            Self::DeferredJepsen => minutes(2, |it| fault_matrix::open(it, Deferred)),
+            Self::DeferredAccept => minutes(1, |it| acceptance::open(it, Group::Deferred)),
         }
     }
 }
@@ -151,10 +143,10 @@ fn fuzz_targets(setup: Setup<'_>) -> Result<Suite<'_>> {
         let fuzzer = Fuzzer::build(setup.workspace)?;
         Ok(move |name: &str, _| Ok(fuzzer.run(name, FUZZ_SECONDS).into()))
     });
-    Ok(suite.jobs(2).item_time(Duration::from_secs(FUZZ_SECONDS)))
+    Ok(suite.jobs(2))
 }
 
-/// One item for each guest. With `--tests`, items of their own run instead, which do not count as the full ones.
+/// One item for each guest.
 fn guests<'a>(
     setup: Setup<'a>,
     names: &[&str],
@@ -162,23 +154,15 @@ fn guests<'a>(
     run: fn(Setup<'_>, &std::path::Path, &str) -> Result<Outcome>,
 ) -> Suite<'a> {
     let tests = setup.options.kernels.tests.join(",");
-    let mut items = Vec::from_iter(names.iter().map(ToString::to_string));
-    if !tests.is_empty() {
-        items.extend(names.iter().map(|name| format!("{name} --tests {tests}")));
-    }
-    let replay = move |item: &str| command(item) + &setup.binary_flag();
-    let suite = Suite::new("kernels", items, replay, move || {
+    let tests = (!tests.is_empty()).then(|| format!(" --tests {tests}"));
+    let flags = tests.unwrap_or_default() + &setup.binary_flag();
+    let replay = move |guest: &str| command(guest) + &flags;
+    Suite::new("kernels", names, replay, move || {
         let binary = setup.binary()?;
-        Ok(move |item: &str, _| {
-            let outcome = run(setup, &binary, guest_of(item));
-            Ok(outcome.unwrap_or_else(|error| Err(error).into()))
+        Ok(move |guest: &str, _| {
+            Ok(run(setup, &binary, guest).unwrap_or_else(|error| Err(error).into()))
         })
-    });
-    suite.select(|item| item.ends_with(&tests))
-}
-
-fn guest_of(item: &str) -> &str {
-    item.split_once(' ').map_or(item, |(guest, _)| guest)
+    })
 }
 
 fn debian_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {
@@ -197,7 +181,7 @@ fn debian_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {
         },
     );
     let only = setup.options.kernels.kernel.as_deref();
-    Ok(suite.select(|item| only.is_none_or(|version| version == guest_of(item))))
+    Ok(suite.select(|item| only.is_none_or(|version| version == item)))
 }
 
 fn emulated_arm64(setup: Setup<'_>) -> Result<Suite<'_>> {

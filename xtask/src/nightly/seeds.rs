@@ -12,8 +12,6 @@ const SEQUENCE_DEPTH: u8 = 3;
 /// Beyond the last sequence. Numbers that no sequence has cost little.
 const SEQUENCES_END: u64 = 40_001;
 const SEQUENCE_BATCH: u64 = 250;
-/// A prime that divides no part's size.
-const CLUSTER_STRIDE: u64 = 307;
 
 /// `count` seeds from the part's first one.
 pub(super) fn open(
@@ -22,20 +20,15 @@ pub(super) fn open(
     metadata: Metadata,
     count: u64,
 ) -> Result<Suite<'_>> {
-    // Cluster seeds come in long runs of one kind, and a part that is cut short should have met each kind.
-    let stride = match floor {
-        Floor::Cluster => CLUSTER_STRIDE,
-        _ => 1,
-    };
-    let seeds = (0..count).map(|index| setup.first_seed + index * stride % count);
+    let seeds = setup.first_seed..setup.first_seed + count;
     let command = sim::command_line(floor, None, metadata);
     let replay = move |seed: &str| format!("{command} --seed {seed}");
     let mut suite = Suite::new("seeds", seeds, replay, move || {
         let finder = Finder::build(setup.workspace, floor, None, metadata)?;
         Ok(move |seed: &str, _| run_seed(&finder, seed.parse()?))
     });
-    suite.plan.checks_marks = floor.meets_all_marks(count);
-    Ok(suite.seeded().jobs(sim::cores()))
+    suite.checks_marks = floor.meets_all_marks(count);
+    Ok(suite.jobs(sim::cores()))
 }
 
 fn run_seed(finder: &Finder, seed: u64) -> Result<Outcome> {
@@ -45,8 +38,7 @@ fn run_seed(finder: &Finder, seed: u64) -> Result<Outcome> {
     }
     let mut coverage = Coverage::default();
     coverage.read(&finished.text);
-    let marks = coverage.into_met();
-    Ok(Outcome::Passed { count: 1, marks })
+    Ok(Outcome::Passed { count: 1, coverage })
 }
 
 /// All sequences. They are numbered, so there is no seed to draw.

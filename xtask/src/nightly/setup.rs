@@ -1,6 +1,6 @@
 //! The options and tools that a part is given.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,7 +9,10 @@ use polyfs_processes::{self as process, Echo};
 use crate::kernels;
 use crate::workspace::Workspace;
 
-const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
+const BUILD_LIMIT: Duration = Duration::from_hours(2);
+const VERSION_LIMIT: Duration = Duration::from_mins(1);
+/// How long the soak and the systemd hosts run in a sample.
+const SAMPLED_ENDURANCE: Duration = Duration::from_mins(4);
 
 /// The flags that parts read.
 #[derive(clap::Args)]
@@ -26,21 +29,16 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Rejects a wrong path now, not hours later in the first part that needs it. Returns the version of `--binary`.
-    pub(super) fn validate(&self) -> Result<Option<String>> {
-        for path in &self.old_binary {
-            version(path)?;
+    /// Rejects a wrong path now, not an hour later in the first part that needs it.
+    pub(super) fn validate(&self) -> Result<()> {
+        for binary in self.old_binary.iter().chain(&self.binary) {
+            let mut command = process::command(std::path::absolute(binary)?);
+            let version = process::check("--version", command.arg("--version"), VERSION_LIMIT)
+                .with_context(|| format!("cannot use the binary {}", binary.display()))?;
+            println!("{}: {}", binary.display(), version.trim());
         }
-        self.binary.as_deref().map(version).transpose()
+        Ok(())
     }
-}
-
-fn version(binary: &Path) -> Result<String> {
-    let mut command = process::command(std::path::absolute(binary)?);
-    command.arg("--version");
-    let text = process::check("--version", &mut command, Duration::from_secs(60))
-        .with_context(|| format!("cannot use the binary {}", binary.display()))?;
-    Ok(text.trim().to_owned())
 }
 
 /// The input of a part.
@@ -48,8 +46,8 @@ fn version(binary: &Path) -> Result<String> {
 pub(super) struct Setup<'a> {
     pub(super) workspace: &'a Workspace,
     pub(super) options: &'a Options,
-    /// It stays the same when the part is resumed or retried.
     pub(super) first_seed: u64,
+    pub(super) is_sample: bool,
 }
 
 impl Setup<'_> {
@@ -63,6 +61,14 @@ impl Setup<'_> {
         let finished = process::run(&mut build, BUILD_LIMIT, Echo::Show)?;
         ensure!(finished.success(), "the build of polyfs failed");
         Ok(self.workspace.target.join("release/polyfs"))
+    }
+
+    /// The length of a part that is one long run.
+    pub(super) const fn endurance(self) -> Duration {
+        match self.is_sample {
+            true => SAMPLED_ENDURANCE,
+            false => Duration::from_hours(1),
+        }
     }
 
     /// ` --binary PATH` for a replay command, if it was given.

@@ -9,18 +9,17 @@ use super::setup::Setup;
 use super::suite::{Outcome, Suite};
 use crate::jepsen;
 
-const DURATION: Duration = Duration::from_secs(3600);
 /// On a slow machine, the soak continues until it has enough samples.
 const LIMIT: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) fn open(setup: Setup<'_>) -> Result<Suite<'_>> {
-    let (seconds, seed) = (DURATION.as_secs(), setup.first_seed);
+    let (seconds, seed) = (setup.endurance().as_secs(), setup.first_seed);
     let arguments = move || format!("soak --seconds {seconds} --seed {seed}");
     let replay = move |_: &str| {
         let flag = setup.binary_flag();
         format!("cargo run -p polyfs-jepsen -- {}{flag}", arguments())
     };
-    let suite = Suite::new("hours", ["soak"], replay, move || {
+    let suite = Suite::new("runs", ["soak"], replay, move || {
         ensure!(nix::unistd::geteuid().is_root(), "real clusters need root");
         let program = jepsen::build(&setup.workspace.root, &setup.workspace.target)?;
         let binary = setup.binary()?;
@@ -38,5 +37,5 @@ pub(super) fn open(setup: Setup<'_>) -> Result<Suite<'_>> {
             Ok(Outcome::Failed(cause))
         })
     });
-    Ok(suite.seeded().item_time(DURATION))
+    Ok(suite)
 }

@@ -1,26 +1,22 @@
-//! The part that runs the acceptance test `systemd-hosts` for an hour, on a fresh seed.
-
-use std::time::Duration;
+//! The part that runs the acceptance test `systemd-hosts` on a fresh seed.
 
 use super::setup::Setup;
 use super::suite::Suite;
 use crate::accept;
 
-const DURATION: Duration = Duration::from_secs(3600);
-
 pub(super) fn open(setup: Setup<'_>) -> Suite<'_> {
-    let seed = setup.first_seed;
+    let (seed, time) = (setup.first_seed, setup.endurance());
     let replay = move |_: &str| {
         let flag = setup.binary_flag();
-        format!("cargo xtask nightly systemd-hosts --restart --first-seed {seed}{flag}")
+        let all = if setup.is_sample { "" } else { " --all" };
+        format!("cargo xtask nightly systemd-hosts{all} --first-seed {seed}{flag}")
     };
-    let suite = Suite::new("hours", ["faults"], replay, move || {
+    Suite::new("runs", ["faults"], replay, move || {
         let binary = setup.binary()?;
         Ok(move |_: &str, _| {
             let (root, packages) = (&setup.workspace.root, tempfile::tempdir()?);
-            let checks = accept::run_systemd_hosts(root, &binary, packages.path(), seed, DURATION);
+            let checks = accept::run_systemd_hosts(root, &binary, packages.path(), seed, time);
             Ok(checks.map(drop).into())
         })
-    });
-    suite.seeded().item_time(DURATION)
+    })
 }

@@ -25,14 +25,14 @@ impl Coverage {
         }
     }
 
-    /// For each mark, whether it was met.
-    pub(crate) fn into_met(self) -> BTreeMap<String, bool> {
-        let all = self.0.into_iter();
-        all.map(|(what, times)| (what, times > 0)).collect()
+    pub(crate) fn add(&mut self, other: Self) {
+        for (what, times) in other.0 {
+            *self.0.entry(what).or_default() += times;
+        }
     }
 
     /// Fails if one stayed at zero.
-    pub(super) fn judge(&self) -> Result<()> {
+    pub(crate) fn judge(&self) -> Result<()> {
         ensure!(!self.0.is_empty(), "no seed has told of its marks");
         let unmet = self.0.iter().filter(|(_, times)| **times == 0);
         let unmet: Vec<_> = unmet.map(|(what, _)| what).collect();
