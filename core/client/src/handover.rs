@@ -68,6 +68,7 @@ enum Stage {
     Running,
     Draining {
         deadline: Instant,
+        has_begun: bool,
         views_returned: bool,
     },
     Suspended {
@@ -158,6 +159,7 @@ impl Handover {
         parts.env.timers.set(deadline, Wake::Session);
         self.stage = Stage::Draining {
             deadline,
+            has_begun: false,
             views_returned: false,
         };
         self.handle(parts, Input::Tick);
@@ -222,6 +224,7 @@ impl Handover {
     fn drain(&mut self, parts: &mut Parts) {
         let Stage::Draining {
             deadline,
+            has_begun,
             views_returned,
         } = &mut self.stage
         else {
@@ -231,7 +234,10 @@ impl Handover {
             return self.fail(SuspendError::Busy);
         }
         locking::fail_lock_waits(parts, FsError::Interrupted);
-        handover::write_back(&mut parts.content_context());
+        // This visits every cached file, so it must not follow the response to each returned lease.
+        if !core::mem::replace(has_begun, true) || parts.requests.is_idle() {
+            handover::write_back(&mut parts.content_context());
+        }
         completion::send_ready(parts);
         if is_idle(parts) {
             locking::return_all_delegations(parts);

@@ -117,6 +117,23 @@ fn repeated_upgrades_on_a_lossy_network_fail_no_call() {
 }
 
 #[test]
+fn a_write_that_follows_the_start_of_a_handover_is_saved_by_it() {
+    let (mut net, file) = with_dirty_file(1);
+    begin(&mut net);
+    write(&mut net, 0, file, 3, b"new");
+    let began = net.now.mono;
+    while net.clients[0]
+        .poll_suspended()
+        .map(Result::unwrap)
+        .is_none()
+    {
+        net.pass(Duration::from_millis(1));
+    }
+    assert!(net.now.mono.since(began) < SECOND / 4, "it awaited a timer");
+    assert_eq!(net.inode(file.0).size, 6);
+}
+
+#[test]
 fn locks_survive_and_are_released_by_close() {
     for delegated in [false, true] {
         let (mut net, (ino, handle)) = with_dirty_file(1);
