@@ -530,11 +530,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings, is_available: bool) -> Stri
             utc(at)
         ),
         None if volume.is_live() => {
-            let mode = if is_deferred(settings, volume.id) {
-                ", metadata: deferred"
-            } else {
-                ""
-            };
+            let mode = metadata_mode(settings, volume.id);
             let exclusive = if settings.is_exclusive(volume.id) {
                 ", exclusive"
             } else {
@@ -563,7 +559,7 @@ fn summary(volume: &VolumeInfo, settings: &Settings, is_available: bool) -> Stri
                 false => UNAVAILABLE,
             };
             format!(
-                "volume {name} is {state} (size limit: {size}, file limit: {files}{mode}{exclusive}{notify}{timeout}{erasure}{snapshots}){policy}"
+                "volume {name} is {state} (size limit: {size}, file limit: {files}, metadata: {mode}{exclusive}{notify}{timeout}{erasure}{snapshots}){policy}"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
