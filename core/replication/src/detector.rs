@@ -51,6 +51,8 @@ const HOLD_DOWN_MIN: Duration = Duration::from_secs(20);
 const HOLD_DOWN_MAX: Duration = Duration::from_secs(640);
 /// A node probes its peers for this long after its last work.
 const BUSY_FOR: Duration = Duration::from_secs(4);
+/// The interval of probes after a first loss.
+pub const QUICK_PROBES: Duration = Duration::from_millis(20);
 /// The driver calls more often than this, unless the process is paused.
 const GAP_MAX: Duration = Duration::from_millis(500);
 
@@ -164,6 +166,12 @@ impl Detector {
         self.is_busy(now) || now < self.asked_until
     }
 
+    /// Whether the next probes and the next verdict are due after [`QUICK_PROBES`]. Most probes cross a lossy link in time, so
+    /// at their usual interval a verdict can take seconds.
+    pub fn suspects_loss(&mut self, now: Instant) -> bool {
+        self.links.suspects_loss(self.clock.at(now))
+    }
+
     /// The peers to probe now. Each needs a [`Self::probe_ended`]. `peers` are the connected ones in their order of preference,
     /// each with the time for which its link has moved no bulk data.
     pub fn begin_probes(&mut self, now: Instant, peers: &[(NodeId, Duration)]) -> Vec<NodeId> {
@@ -269,7 +277,6 @@ impl Detector {
         if peers().any(|peer| outruns_stall(peer, wait)) {
             return Some(condition(Fitness::Stalled, Resource::Disk, wait));
         }
-        // Its peers need a few probes to show whether they have that latency too.
         let awaits_peers =
             self.condition.fitness < Fitness::Slow && self.links.has_new_latency(now);
         let meters = [

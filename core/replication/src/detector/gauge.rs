@@ -60,6 +60,12 @@ impl Gauge {
         longest
     }
 
+    /// Whether the only delays that reach `late` are in the last quarter of the window.
+    pub(super) fn has_begun(&self, now: Instant, late: Duration) -> bool {
+        let count = |slots| self.within(now, slots).filter(|it| *it >= late).count();
+        count(SLOTS) > 0 && count(SLOTS) == count(SLOTS / 4)
+    }
+
     /// The repeated delay, if it is at least `late`, and the last half of the window was late too.
     pub(super) fn ongoing(&self, now: Instant, late: Duration) -> Option<Duration> {
         let continues = self.within(now, SLOTS / 2).any(|delay| delay >= late);

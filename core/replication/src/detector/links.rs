@@ -11,8 +11,8 @@ use polyfs_schema::condition::PeerReport;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
-use super::OUTLIER_RATIO;
 use super::gauge::Gauge;
+use super::{OUTLIER_RATIO, QUICK_PROBES};
 use crate::congestion::RETRANSMISSION;
 
 /// The number of links that are measured.
@@ -29,6 +29,8 @@ struct Peer {
     /// The start of the current period, and the shortest round trips in it and in the one before.
     baseline: Option<(Instant, [Duration; 2])>,
     round_trip: Duration,
+    /// When the last probe ended, and how many in a row have been late.
+    answered: (Instant, u32),
     /// The waits beyond two round trips. They count at their start, so one hiccup of all links counts once.
     delays: Gauge,
     report: Option<(Instant, PeerReport)>,
@@ -109,6 +111,8 @@ impl PeerLinks {
         least[0] = least[0].min(round_trip);
         peer.record_probe(now, sent, idle * u32::from(!self.is_queueing));
         (peer.round_trip, peer.report) = (round_trip, Some((now, report)));
+        let late = peer.answered.1.saturating_add(1) * u32::from(round_trip >= RETRANSMISSION);
+        peer.answered = (now, late);
         let best = match self.measured(now).count() {
             // The round trip to a sole peer includes that peer's own delay.
             0 | 1 if !self.is_queueing => self.measured(now).find_map(|(_, it)| it.shortest()),
@@ -143,11 +147,11 @@ impl PeerLinks {
         probed.filter(move |(_, it)| it.is_measured && it.report(now).is_some())
     }
 
-    /// The longest recent round trip of its best link. It counts as long until a link has been measured.
+    /// The longest recent round trip of its best link. It counts as long unless a link has just been measured.
     pub(super) fn round_trip(&self, now: Instant) -> Duration {
-        match self.measured(now).next() {
-            Some(_) => self.round_trips.longest(now),
-            None => BASELINE_PERIOD,
+        match (self.measured(now)).any(|(_, it)| now.since(it.answered.0) < REPORT_LIFE) {
+            true => self.round_trips.longest(now),
+            false => BASELINE_PERIOD,
         }
     }
 
@@ -164,16 +168,26 @@ impl PeerLinks {
     /// The ongoing delay of a node that has no quorum of good links. They then have one cause, and count together.
     pub(super) fn ongoing(&self, now: Instant) -> Option<Duration> {
         let quorum = Some(self.quorum_delay(now)).filter(|it| *it >= RETRANSMISSION)?;
-        let mut all = Gauge::default();
-        self.measured(now).for_each(|(_, it)| all.merge(&it.delays));
-        Some(all.ongoing(now, RETRANSMISSION)?.min(quorum))
+        Some(self.merged(now).ongoing(now, RETRANSMISSION)?.min(quorum))
     }
 
-    /// Whether the latest probe of every link was late, but only the last one or two. Latency delays every probe, and a loss
-    /// only some.
+    fn merged(&self, now: Instant) -> Gauge {
+        let mut all = Gauge::default();
+        self.measured(now).for_each(|(_, it)| all.merge(&it.delays));
+        all
+    }
+
+    /// Whether its links have just begun to be late, and are short enough for quick probes.
+    pub(super) fn suspects_loss(&self, now: Instant) -> bool {
+        (self.measured(now)).all(|(_, it)| it.shortest() < Some(QUICK_PROBES / 2))
+            && self.merged(now).has_begun(now, RETRANSMISSION)
+            && self.ongoing(now).is_none()
+    }
+
+    /// Whether the latest probe of every link was its first late one. All links may have slowed down, and those responses left
+    /// before the peers could notice.
     pub(super) fn has_new_latency(&self, now: Instant) -> bool {
-        (self.measured(now)).all(|(_, it)| it.round_trip >= RETRANSMISSION)
-            && self.round_trips.repeated(now) < RETRANSMISSION
+        self.measured(now).all(|(_, it)| it.answered.1 == 1)
     }
 
     /// The links with an ongoing delay that neither the node's `own` response time nor that of the peer explains.

@@ -6,6 +6,7 @@ use crate::uplink::UplinkMeter;
 
 const STEP: Duration = Duration::from_millis(10);
 const TICK_STEPS: u64 = 25;
+const QUICK_STEPS: u64 = (QUICK_PROBES.subsec_millis() / STEP.subsec_millis()) as u64;
 const NODES: [usize; 3] = [0, 1, 2];
 
 const fn millis(count: u64) -> Duration {
@@ -72,7 +73,11 @@ impl World {
             (self.now, self.steps) = (self.now + STEP, self.steps + 1);
             for node in NODES {
                 self.work(node);
-                if self.steps.is_multiple_of(TICK_STEPS) && self.now >= self.idle_until[node] {
+                let steps = match self.nodes[node].suspects_loss(self.now) {
+                    true => QUICK_STEPS,
+                    false => TICK_STEPS,
+                };
+                if self.steps.is_multiple_of(steps) && self.now >= self.idle_until[node] {
                     self.tick(node);
                 }
             }
@@ -210,13 +215,41 @@ fn a_lossy_node_takes_the_blame_for_its_links() {
 }
 
 #[test]
+fn the_verdict_on_a_lossy_node_follows_its_first_loss_within_a_second_and_a_half() {
+    for seed in polyfs_seeds::wanted(0..200) {
+        let mut world = World::warm(seed, DiskWork::Log);
+        for peer in [1, 2] {
+            world.set_link((0, peer), 28, Duration::ZERO);
+        }
+        while !world.nodes[0].suspects_loss(world.now) && world.worst[0] == Healthy {
+            world.run(STEP);
+        }
+        assert_eq!(world.run(millis(1500))[0], Slow, "seed {seed}");
+        assert!(!world.nodes[0].suspects_loss(world.now));
+    }
+}
+
+#[test]
+fn one_loss_makes_probes_quick_for_two_seconds_and_no_outlier() {
+    let mut world = World::warm(0, DiskWork::Log);
+    let wait = world.now - millis(210)..world.now;
+    world.nodes[0].note_retransmission(world.now, NodeId(1), wait);
+    assert!(world.nodes[0].suspects_loss(world.now));
+    world.run(millis(2000));
+    assert!(!world.nodes[0].suspects_loss(world.now));
+    assert_eq!(world.worst, [Healthy; 3]);
+}
+
+#[test]
 fn both_ends_of_one_lossy_link_look_for_a_relay_and_name_the_link_if_none_helps() {
     for seed in polyfs_seeds::wanted(0..20) {
         let mut world = World::warm(seed, DiskWork::Log);
         world.set_link((0, 1), 40, Duration::ZERO);
         world.run(WINDOW);
         assert_eq!(world.worst, [Healthy; 3], "seed {seed}");
-        assert_eq!(world.run(WINDOW), [Slow, Slow, Healthy], "seed {seed}");
+        // A few seconds without a loss start the wait again.
+        let is_named = (0..2).any(|_| world.run(WINDOW) == [Slow, Slow, Healthy]);
+        assert!(is_named && world.worst[2] == Healthy, "seed {seed}");
         let named = [0, 1].map(|node| world.resource(node));
         assert_eq!(named, [1, 0].map(|it| Resource::Link(NodeId(it))));
         let bad = NODES.map(|node| world.nodes[node].bad_links(world.now));

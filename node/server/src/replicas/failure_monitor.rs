@@ -9,7 +9,7 @@ use polyfs_net::conn::Conn;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::replica::Replica;
-use polyfs_replication::detector::Detector;
+use polyfs_replication::detector::{Detector, QUICK_PROBES};
 use polyfs_schema::condition::{Condition, Fitness};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::RAFT_HEARTBEAT;
@@ -61,7 +61,10 @@ impl<R: Runtime> FailureMonitor<R> {
         let detector = self.context.detector().clone();
         let mut last = Fitness::Healthy;
         while !self.context.is_stopped() {
-            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            match detector.with(Detector::suspects_loss) {
+                true => self.context.runtime().sleep(QUICK_PROBES).await,
+                false => self.context.runtime().rest(RAFT_HEARTBEAT).await,
+            }
             if detector.with(Detector::is_active) {
                 self.send_probes();
             }
