@@ -274,6 +274,12 @@ impl Route {
         self.paths.relay.is_none() || self.probation.is_some()
     }
 
+    /// Whether this process avoids the direct connection, or is about to.
+    #[must_use]
+    pub fn doubts_direct(&self, now: Instant) -> bool {
+        self.paths.relay.is_some() || now < self.late_until
+    }
+
     /// Decides the next actions.
     pub fn handle_input(&mut self, now: Instant, mut paths: Paths, input: Input) -> Vec<Action> {
         self.now = now;

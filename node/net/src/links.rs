@@ -56,6 +56,8 @@ struct Inner<R: Runtime> {
     drive: fn(&Links<R>, NodeId, Input),
     /// Spreads the searches of different processes over the relays.
     salt: std::sync::OnceLock<u64>,
+    /// When a search for this node may next make it test its connections.
+    tests_due: Mutex<Instant>,
     cluster: ClusterId,
     me: Option<NodeIdentity>,
     gate: Gate,
@@ -96,6 +98,7 @@ impl<R: Runtime> Links<R> {
             runtime,
             drive: Self::drive_route,
             salt: std::sync::OnceLock::new(),
+            tests_due: Mutex::default(),
             cluster,
             me,
             gate: Gate::new(known),

@@ -225,28 +225,36 @@ fn a_mount_that_loses_only_the_leader_goes_on_and_returns() {
     });
 }
 
-/// Its appends are small and still arrive. Only its responses to reads are lost, on whichever connection carries them.
+/// Its heartbeats and appends are small and still arrive. Only its responses to reads are lost, or the writes that it should
+/// get, on whichever connection carries them. The larger clusters have more nodes than a search asks.
 #[test]
-fn a_leader_that_cannot_send_large_packets_is_replaced() {
-    each(0..3, async |seed| {
-        let cluster = grown(seed, 5).await;
-        let leader = cluster.leader(GroupId::MASTER).unwrap();
-        let writer = mount_outside(&cluster, "writer", leader).await;
-        let reader = mount_outside(&cluster, "reader", leader).await;
+fn a_leader_that_loses_large_packets_is_replaced() {
+    each(0..6, async |seed| {
+        let (nodes, is_outgoing) = ([12, 5, 9][(seed % 3) as usize], seed % 2 == 0);
+        let cluster = grown(seed, nodes).await;
+        let writer = mount_outside(&cluster, "writer", 1).await;
+        let reader = mount_outside(&cluster, "reader", 1).await;
         let mut content = vec![1; 3_000];
         writer.write(writer.root, "log", &content).await;
-        let others = (1..=5).filter(|it| *it != leader).map(name);
+        let leader = cluster.leader(GroupId(1)).unwrap();
+        let others = (1..=nodes).filter(|it| *it != leader).map(name);
         for other in others.chain(["writer".into(), "reader".into()]) {
-            break_link(&cluster, &name(leader), &other, Fault::DropsLargePackets).await;
+            let [from, to] = match is_outgoing {
+                true => [name(leader), other],
+                false => [other, name(leader)],
+            };
+            break_link(&cluster, &from, &to, Fault::DropsLargePackets).await;
         }
+        let changed = if is_outgoing { 24 } else { content.len() };
         for round in 2..10 {
             let began = time::Instant::now();
-            content[..24].fill(round);
-            writer.overwrite("log", 0, &content[..24]).await;
+            content[..changed].fill(round);
+            writer.overwrite("log", 0, &content[..changed]).await;
             assert!(reader.read_only(reader.root, "log").await == content);
             let took = began.elapsed();
             assert!(took <= PAUSE_MAX, "seed {seed}: calls waited for {took:?}");
         }
+        assert_ne!(cluster.leader(GroupId(1)), Some(leader));
     });
 }
 

@@ -198,11 +198,15 @@ fn a_pair_returns_although_a_queue_makes_its_echoes_uneven() {
 fn a_node_leaves_a_link_that_its_detector_finds_late() {
     let mut model = Model::new(Link::Works);
     model.run(100);
+    assert!(!model.route.doubts_direct(model.now));
     model.feed(Input::Late);
+    assert!(model.route.doubts_direct(model.now));
     model.run(5_000);
     assert_eq!(model.paths.relay, Some(RELAY));
+    assert!(model.route.doubts_direct(model.now));
     model.run(10_000);
     assert_eq!(model.paths.relay, None);
+    assert!(!model.route.doubts_direct(model.now));
 }
 
 #[test]

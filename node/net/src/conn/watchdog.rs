@@ -22,10 +22,16 @@ impl Conn {
     /// The same for `span` and two round trips.
     #[must_use]
     pub fn is_unanswered_for(&self, span: Duration) -> bool {
-        self.out.lock().as_ref().is_some_and(|out| {
-            let limit = span + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
-            out.awaits_peer() && (self.clock)().since(out.unanswered_since) >= limit
-        })
+        self.until_unanswered_for(span)
+            .is_some_and(|it| it.is_zero())
+    }
+
+    /// `None` if the peer owes nothing.
+    fn until_unanswered_for(&self, span: Duration) -> Option<Duration> {
+        let out = self.out.lock();
+        let out = out.as_ref().filter(|it| it.awaits_peer())?;
+        let limit = span + out.outbox.round_trip().min(ROUND_TRIP_MAX) * 2;
+        Some(limit.saturating_sub((self.clock)().since(out.unanswered_since)))
     }
 
     /// For how long no bulk data has moved in either direction.
@@ -73,11 +79,17 @@ impl Conn {
             // Counted in checks, so that a pause of this process is not blamed on the peer.
             let mut observed = Duration::ZERO;
             loop {
-                runtime.rest(CHECK_EVERY).await;
+                // A stall is reported at once: an election may have to follow within the same pause.
+                let until_stall = self.until_unanswered_for(STALL);
+                let early = until_stall.filter(|it| !it.is_zero() && *it < CHECK_EVERY);
+                match early {
+                    Some(span) => runtime.sleep(span).await,
+                    None => runtime.rest(CHECK_EVERY).await,
+                }
                 let Some(silence) = self.check_peer() else {
                     break;
                 };
-                observed = silence.min(observed + CHECK_EVERY);
+                observed = silence.min(observed + early.unwrap_or(CHECK_EVERY));
                 if observed >= SILENCE_MAX {
                     tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
                     return self.close();

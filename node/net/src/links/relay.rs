@@ -28,6 +28,10 @@ static ECHO: [u8; 10_000] = [0; 10_000];
 const PADDING_BYTES: usize = 2_000;
 /// A relay first tests its link with up to so many round trips in this time. At a loss of 15%, 1% of such tests see none.
 const LOSS_TEST: (u32, Duration) = (16, Duration::from_millis(40));
+/// The size of those echoes. It tells the target that a connection to it has stalled.
+const LOSS_TEST_BYTES: usize = 1;
+/// The target then tests its own connections, at most this often.
+const TESTS_EVERY: Duration = Duration::from_secs(4);
 
 /// A tunnel whose target awaits a handshake.
 pub(super) struct Offer {
@@ -120,7 +124,12 @@ impl<R: Runtime> Links<R> {
         let accept = || self.inner.me.and_then(|_| from.tunnel(id));
         let padding = Bytes::from_static(&ECHO[..payload.len().min(PADDING_BYTES)]);
         match body {
-            TunnelMessage::Echo if payload.len() <= ECHO.len() => close(vec![payload]),
+            TunnelMessage::Echo if payload.len() <= ECHO.len() => {
+                if payload.len() == LOSS_TEST_BYTES && from.peer() != Peer::Mount {
+                    self.test_connections();
+                }
+                close(vec![payload]);
+            }
             TunnelMessage::Open { to } => match accept() {
                 Some(tunnel) => {
                     let relayed = self.clone().relay(Arc::clone(from), tunnel, to, padding);
@@ -187,8 +196,7 @@ impl<R: Runtime> Links<R> {
             return;
         };
         if !padding.is_empty() {
-            self.test_crossed(to, &conn);
-            self.await_losses(&conn).await;
+            self.await_losses(to, &conn).await;
         }
         let incoming = TunnelMessage::Incoming {
             origin: self.endpoint_of(&from),
@@ -221,30 +229,47 @@ impl<R: Runtime> Links<R> {
         }
     }
 
-    /// If both nodes dialled at once, the peer's heartbeats may use another connection than `used`. It must stall too if large
-    /// packets are lost.
-    fn test_crossed(&self, peer: NodeId, used: &Conn) {
-        let conns = (self.inner.peers.lock().get(&peer)).map(|it| it.conns.clone());
-        for conn in conns.into_iter().flatten() {
-            if conn.relay().is_none() && conn.number() != used.number() {
-                let links = self.clone();
-                self.inner.runtime.spawn(async move {
-                    links.echoes(&conn).await;
-                });
-            }
+    /// Sends a large packet to each connected node and back. If this host loses those, all its connections stall, and not only
+    /// those to the few relays that were asked. Its heartbeats would otherwise keep its leaders in place.
+    fn test_connections(&self) {
+        let (now, mut due) = (self.inner.runtime.now().mono, self.inner.tests_due.lock());
+        if now < *due {
+            return;
+        }
+        *due = now + TESTS_EVERY;
+        drop(due);
+        // If both nodes dialled at once, they have two connections.
+        let conns = Vec::from_iter(
+            self.inner
+                .peers
+                .lock()
+                .values()
+                .flat_map(|it| it.conns.clone()),
+        );
+        for conn in conns {
+            let links = self.clone();
+            self.inner.runtime.spawn(async move {
+                links.echoes_bytes(&conn, PADDING_BYTES).await;
+            });
         }
     }
 
     /// Delays the offer of a relay whose own link loses packets, such as the node on the origin's machine. The first offer
     /// wins, and a single round trip over such a link usually succeeds.
-    async fn await_losses(&self, conn: &Arc<Conn>) {
+    async fn await_losses(&self, to: NodeId, conn: &Arc<Conn>) {
         let now = || self.inner.runtime.now().mono;
         let (rounds, span) = LOSS_TEST;
         let end = now() + span;
         for _ in 0..rounds {
-            if now() + conn.stats().round_trip >= end || !self.echoes_bytes(conn, 1).await {
+            if now() + conn.stats().round_trip >= end
+                || !self.echoes_bytes(conn, LOSS_TEST_BYTES).await
+            {
                 break;
             }
+        }
+        // A link that is known to be bad may pass that test by chance.
+        if (self.inner.peers.lock().get(&to)).is_some_and(|it| it.route.doubts_direct(now())) {
+            self.inner.runtime.sleep(span * 4).await;
         }
     }
 
