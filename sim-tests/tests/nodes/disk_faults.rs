@@ -412,6 +412,34 @@ fn a_sync_that_fails_during_a_start_poisons_too() {
     });
 }
 
+/// An idle group's entries are copied to free their segment, and nothing else reads them before the next start.
+#[test]
+fn a_log_segment_that_cannot_be_copied_is_purged_and_the_node_restarts() {
+    once(async || {
+        let mut cluster = Cluster::masterless(9).await;
+        let idle = GroupId(20);
+        cluster.create_region(idle, Space::Meta).await;
+        cluster.put(0, 0, vec![b'R'; 100_000].into()).await;
+        cluster.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        let dir = &cluster.dirs[&victim];
+        for offset in (4096..128 << 10).step_by(16) {
+            dir.flip("log-0001", offset, 1);
+        }
+        for key in 1..600 {
+            cluster.put(key, key, vec![7; 20_000].into()).await;
+            time::sleep(Duration::from_millis(20)).await;
+        }
+        time::sleep(Duration::from_secs(5)).await;
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        let status = cluster.nodes[&victim].status();
+        assert!(status.lost.is_empty(), "{status:?}");
+        assert!(cluster.nodes[&victim].replica(idle).is_some());
+        cluster.converge().await;
+    });
+}
+
 /// The read error stops the node, since its extent is unknown. The next start reads everything and finds the affected
 /// replica.
 #[test]

@@ -90,17 +90,19 @@ impl LogIndex {
 
     /// The index through which each group must be purged so that the log need not grow; empty while it has enough
     /// segments. The groups with the fewest bytes are carried forward instead, so that an absent member needs no
-    /// snapshot of them.
+    /// snapshot of them, unless [that has failed](Self::carry_failed).
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
-        if self.layout.reusable > self.config.segments_spare {
+        let is_unreadable =
+            (self.unreadable).is_some_and(|it| self.layout.in_use.starts_with(&[it]));
+        if self.layout.reusable > self.config.segments_spare && !is_unreadable {
             return BTreeMap::new();
         }
         let (mut holders, mut carried) = (self.holders(), 0);
         holders.compact_sort_by_key(|(_, bytes, _)| *bytes);
         let heavy = holders.into_iter().skip_while(|(_, bytes, _)| {
             carried += bytes;
-            carried <= self.segment_bytes / IDLE_PART
+            carried <= self.segment_bytes / IDLE_PART && !is_unreadable
         });
         heavy
             .map(|(group, _, upto)| (group, upto))
@@ -199,6 +201,12 @@ impl LogIndex {
         Some(plan)
     }
 
+    /// A plan's entries could not be loaded. Only their purge can then free the segment, and until it is free, its damage
+    /// could make the next start fail.
+    pub const fn carry_failed(&mut self, plan: &CarryPlan) {
+        self.unreadable = Some(plan.segment);
+    }
+
     /// Queues the copies of a plan; `entries` are its entries, loaded, in its order. What has been truncated or purged
     /// since is left out.
     ///
@@ -233,6 +241,7 @@ impl LogIndex {
             self.enqueue_copy(record, None);
         }
         let until = self.last_ticket;
+        self.unreadable = None;
         self.carrying = Some(CarryInProgress {
             segment: plan.segment,
             until,

@@ -180,6 +180,8 @@ pub struct LogIndex {
     /// The last attempt to create a segment found the disk full.
     pub(crate) disk_is_full: bool,
     pub(crate) carrying: Option<CarryInProgress>,
+    /// A segment whose live entries could not be read for their copy.
+    pub(crate) unreadable: Option<SegmentId>,
     poison: Poison,
 }
 
@@ -220,6 +222,7 @@ impl LogIndex {
             layout: Layout::default(),
             disk_is_full: false,
             carrying: None,
+            unreadable: None,
             tail_free_bytes: 0,
             poison,
         }

@@ -48,8 +48,9 @@ impl<R: Runtime> Inner<R> {
         log_state.writing_since = before;
         match loaded {
             Ok(entries) => log_state.index.carry(&plan, entries),
-            // Purged meanwhile, or damaged. The entry's next reader reports damage.
+            // Purged meanwhile, or damaged. An entry that is still needed has a reader, which reports damage.
             Err(error) => {
+                log_state.index.carry_failed(&plan);
                 log_state.carry_from = self.runtime.now().mono + CARRY_PAUSE;
                 tracing::warn!(%error, ?group_of, "cannot copy live log records forward");
             }

@@ -54,7 +54,12 @@ impl Cluster {
             true => SERVED_AFTER_POWER,
             false => SERVED_AFTER,
         };
-        if longest > most {
+        // A node whose disk has rotted may refuse to start, which is one more failure.
+        let mut down = self.shared.rotten.lock().clone();
+        down.retain(|number| power_fails && !self.machines.nodes[*number].is_running());
+        let lacks_quorum =
+            !down.is_subset(&rest) && !atlas::keep_majorities(&(&down | &rest), &self.shared);
+        if longest > most && !lacks_quorum {
             self.shared.laws.break_one(format!(
                 "without nodes {rest:?} a call took {longest:?}, or none was made"
             ));

@@ -327,7 +327,7 @@ fn the_default_log_works_and_replays() {
 }
 
 #[test]
-fn only_busy_groups_must_be_purged_to_avoid_growth() {
+fn only_busy_or_unreadable_groups_must_be_purged_to_avoid_growth() {
     let mut rig = Rig::new(LogConfig {
         segment_bytes: 64 << 10,
         ..small()
@@ -342,6 +342,12 @@ fn only_busy_groups_must_be_purged_to_avoid_growth() {
     }
     assert_eq!(rig.log.index.holders().len(), 2);
     assert_eq!(rig.log.index.in_the_way(), [(GroupId(1), index - 1)].into());
+    rig.push(purge(1, index - 1)).unwrap();
+    rig.turn().unwrap();
+    assert!(rig.log.index.in_the_way().is_empty());
+    let plan = rig.log.index.plan_carry().expect("little is live");
+    rig.log.index.carry_failed(&plan);
+    assert_eq!(rig.log.index.in_the_way(), [(GroupId(2), 1)].into());
 }
 
 /// A vote in the oldest of three segments must not keep the log full until the disk has space for a fourth.
