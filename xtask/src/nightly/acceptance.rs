@@ -59,7 +59,7 @@ pub(super) fn upgrade(setup: Setup<'_>) -> Result<Suite<'_>> {
     };
     let suite = Suite::new("upgrades", items, replay, move || {
         let binary = setup.binary()?;
-        Ok(move |item: &str, left| {
+        Ok(move |item: &str, _| {
             let (release, id) = split(item);
             let build = || released::binary(setup.workspace, release);
             let old = match for_runs.get(release).cloned().map_or_else(build, Ok) {
@@ -71,7 +71,7 @@ pub(super) fn upgrade(setup: Setup<'_>) -> Result<Suite<'_>> {
                 old_binary: Some(old),
                 ..Options::default()
             };
-            run(setup, id, options, left)
+            run(setup, id, options, Duration::MAX)
         })
     });
     Ok(suite.select(|item| given.is_empty() || given.contains_key(split(item).0)))

@@ -22,6 +22,7 @@ const ALL_SEEDS: &str = "POLYFS_ALL_SEEDS";
 /// Makes it select one.
 const SEED: &str = "POLYFS_SEED";
 const TEST_LIMIT: Duration = Duration::from_secs(2 * 3600);
+const SEED_LIMIT: Duration = Duration::from_mins(10);
 const LIST_LIMIT: Duration = Duration::from_secs(120);
 
 pub(super) fn long(setup: Setup<'_>) -> Result<Suite<'_>> {
@@ -47,10 +48,15 @@ pub(super) fn gray(setup: Setup<'_>) -> Result<Suite<'_>> {
         let (test, seed) = item.rsplit_once('/').unwrap_or_default();
         format!("{SEED}={seed} cargo test {test} -- --include-ignored --exact")
     };
-    let runner = move |item: &str, left| {
+    let runner = move |item: &str, _| {
         let (test, seed) = item.rsplit_once('/').context("no seed")?;
         let (binary, test) = tests.get(test).context("no such test")?;
-        run(binary, test, (SEED, seed), left, Echo::Hide)
+        Ok(
+            match run(binary, test, (SEED, seed), SEED_LIMIT, Echo::Hide)? {
+                Outcome::Interrupted => Outcome::Failed("it hangs".to_owned()),
+                outcome => outcome,
+            },
+        )
     };
     Ok(Suite::new("seeds", items, replay, || Ok(runner)).jobs(sim::cores()))
 }

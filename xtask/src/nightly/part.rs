@@ -19,7 +19,7 @@ const FUZZ_SECONDS: u64 = 60;
 /// The parts, in their order and at their full size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Part {
-    /// Every test with all its seeds, and the long tests that `cargo test` ignores
+    /// Every test but the gray ones with all its seeds, and the long tests that `cargo test` ignores
     Tests,
     /// 4,000 seeds of core's machines in each of six fault profiles
     Machines,

@@ -60,7 +60,10 @@ impl Report {
                 self.failures.push(text(CAUSE_LINES));
             }
             Outcome::Skipped(reason) => self.omissions.push(format!("{item}: {reason}")),
-            Outcome::Interrupted => self.omissions.push(format!("{item}: it needs --all")),
+            Outcome::Interrupted => self.omissions.push(format!(
+                "{item}: too long for a sample; run {}",
+                replay(item)
+            )),
         }
     }
 
