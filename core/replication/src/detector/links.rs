@@ -184,10 +184,10 @@ impl PeerLinks {
             && self.ongoing(now).is_none()
     }
 
-    /// Whether the latest probe of every link was its first late one. All links may have slowed down, and those responses left
-    /// before the peers could notice.
+    /// Whether the latest probe of every link was its first or second late one. All links may have slowed down, and those
+    /// responses left before the peers could notice.
     pub(super) fn has_new_latency(&self, now: Instant) -> bool {
-        self.measured(now).all(|(_, it)| it.answered.1 == 1)
+        (self.measured(now)).all(|(_, it)| matches!(it.answered.1, 1 | 2))
     }
 
     /// The links with an ongoing delay that neither the node's `own` response time nor that of the peer explains.
