@@ -196,6 +196,10 @@ impl<R: Runtime> Links<R> {
             return;
         };
         if !padding.is_empty() {
+            // If both nodes dialled at once, the target's heartbeats may use another connection. A distant target gets no echo.
+            let conns = (self.inner.peers.lock().get(&to)).map(|it| it.conns.clone());
+            let crossed = conns.into_iter().flatten();
+            self.send_padding(crossed.filter(|it| it.number() != conn.number()));
             self.await_losses(to, &conn).await;
         }
         let incoming = TunnelMessage::Incoming {
@@ -238,14 +242,11 @@ impl<R: Runtime> Links<R> {
         }
         *due = now + TESTS_EVERY;
         drop(due);
-        // If both nodes dialled at once, they have two connections.
-        let conns = Vec::from_iter(
-            self.inner
-                .peers
-                .lock()
-                .values()
-                .flat_map(|it| it.conns.clone()),
-        );
+        let conns = Vec::from_iter(self.inner.peers.lock().values().map(|it| it.conns.clone()));
+        self.send_padding(conns.into_iter().flatten());
+    }
+
+    fn send_padding(&self, conns: impl Iterator<Item = Arc<Conn>>) {
         for conn in conns {
             let links = self.clone();
             self.inner.runtime.spawn(async move {
