@@ -36,6 +36,11 @@ pub fn has_extents<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
     log.log_state().index.extents_of(group, 0).next().is_some()
 }
 
+/// Whether the entries of the oldest segment cannot be read, so that keeping them would help no member.
+pub fn cannot_carry<R: Runtime>(log: &SharedLog<R>) -> bool {
+    log.log_state().index.cannot_carry()
+}
+
 /// The groups that must be purged so that the log can carry the others forward.
 pub fn pinning_segments<R: Runtime>(log: &SharedLog<R>) -> BTreeSet<GroupId> {
     let (weights, allowance) = log.log_state().index.entry_bytes();

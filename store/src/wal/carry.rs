@@ -93,8 +93,7 @@ impl LogIndex {
     /// snapshot of them, unless [that has failed](Self::carry_failed).
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
-        let is_unreadable =
-            (self.unreadable).is_some_and(|it| self.layout.in_use.starts_with(&[it]));
+        let is_unreadable = self.cannot_carry();
         if self.layout.reusable > self.config.segments_spare && !is_unreadable {
             return BTreeMap::new();
         }
@@ -205,6 +204,12 @@ impl LogIndex {
     /// could make the next start fail.
     pub const fn carry_failed(&mut self, plan: &CarryPlan) {
         self.unreadable = Some(plan.segment);
+    }
+
+    /// Whether [that](Self::carry_failed) has happened to the oldest segment.
+    #[must_use]
+    pub fn cannot_carry(&self) -> bool {
+        self.unreadable.is_some() && self.unreadable.as_ref() == self.layout.in_use.first()
     }
 
     /// Queues the copies of a plan; `entries` are its entries, loaded, in its order. What has been truncated or purged

@@ -188,6 +188,7 @@ impl<R: Runtime> LogCompactor<R> {
         };
         // Creating a segment costs as much I/O as writing one, and every start reads it.
         let in_the_way = self.context.log().in_the_way();
+        let cannot_carry = log_space::cannot_carry(log);
         let full_nodes = self.full_nodes.all(now);
         let groups = match pressure > Pressure::None || is_disk_full || kept > KEPT_BYTES_MAX {
             true => self.groups.all(),
@@ -212,6 +213,7 @@ impl<R: Runtime> LogCompactor<R> {
                 || is_disk_full && kept > 0 && log_space::has_extents(log, id);
             let tight = pressure == Pressure::Full
                 || pinning_segments.as_ref().is_some_and(is_among)
+                || cannot_carry && in_the_way.contains_key(&id)
                 || pins_data && lacks_data_space;
             let spare = span.spare(
                 match kept > KEPT_BYTES_MAX && log_space::has_extents(log, id) {
