@@ -147,6 +147,7 @@ fn rollback(cx: &Context, ino: Ino, caller: cache::Caller, size: u64) -> Rollbac
         _ if signals::waits_in(caller.thread, WRITES) => Rollback::Likely,
         // io_uring can both write and truncate, so only the stack tells.
         _ if proc_files::is_inside(caller.thread, "fuse_direct_IO") => Rollback::Likely,
+        Rollback::Possible if proc_files::is_inside(caller.thread, "io_ftruncate") => Rollback::No,
         guess => guess,
     }
 }
