@@ -123,6 +123,9 @@ pub struct Scrub {
     pub bytes: u64,
     /// The damaged replicas.
     pub damaged: Vec<Damage>,
+    /// The other findings, for a test's message.
+    #[serde(flatten)]
+    pub rest: serde_json::Map<String, serde_json::Value>,
 }
 
 /// A damaged replica.
