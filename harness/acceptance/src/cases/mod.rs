@@ -90,6 +90,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &console::CONSOLE,
     &scripted::CLOSED_UP,
     &scripted::CLOSED_LOOPBACK,
+    &scripted::GUIDES,
     &security::SECRET,
     &security::TOKENS,
     &security::CAPTURE,

@@ -237,6 +237,10 @@ table! {
         CLOSED_LOOPBACK = "closed-loopback", 600, "closed.py loopback",
             "a cluster on loopback is closed and its waypoint remembers it, without flags; --no-secret opens one";
     }
+    Setup::Machines, &["iproute2", "openssl", "python3", "zstd"] => {
+        GUIDES = "guides", 900, "guides.py",
+            "the guides' commands grow a cluster, keep and restore data, share a volume and replace a node";
+    }
     // Run by `cargo xtask nightly upgrade`, which supplies the old binary.
     Setup::Upgrade, &["binutils", "curl", "iproute2", "python3"] => {
         CLOSED_UPGRADE = "closed-upgrade", 1800, "closed.py upgrade",
