@@ -68,7 +68,8 @@ enum Stage {
     Opening,
     Open(Live),
     /// All leases are returned, and the master is being notified.
-    Closing(SessionId),
+    /// The client gives up at this time.
+    Closing(SessionId, Instant),
     /// A mounted client was refused a new session.
     Denied,
     Gone,
@@ -190,7 +191,7 @@ impl Session {
     pub(super) const fn live(&self) -> Option<Live> {
         match self.stage {
             Stage::Open(live) => Some(live),
-            Stage::Opening | Stage::Closing(_) | Stage::Denied | Stage::Gone => None,
+            Stage::Opening | Stage::Closing(..) | Stage::Denied | Stage::Gone => None,
         }
     }
 
@@ -250,13 +251,12 @@ impl Session {
                 }
                 env.timers.set(self.renew_at, Wake::Session);
             }
-            // The session has expired, so it needs no closing.
-            Stage::Closing(_) if now >= self.valid_until => {
+            Stage::Closing(_, until) if now >= until => {
                 self.on_closed(env);
                 return;
             }
-            Stage::Closing(session) => {
-                env.timers.set(self.valid_until, Wake::Session);
+            Stage::Closing(session, until) => {
+                env.timers.set(until, Wake::Session);
                 self.send_once(env, Purpose::Close, MasterRequest::CloseSession { session });
             }
             Stage::Denied | Stage::Gone => return,
@@ -590,12 +590,14 @@ impl Session {
     pub(super) fn close(&mut self, env: &mut Env) {
         match self.stage {
             Stage::Open(live) => {
-                self.stage = Stage::Closing(live.id);
+                // The master retains a session past its term, and its volume stays in use. So that gets one attempt too.
+                let attempt = env.now.mono + env.links.longest_timeout(REQUEST_DEADLINE);
+                self.stage = Stage::Closing(live.id, self.valid_until.max(attempt));
                 self.map_wanted = false;
                 self.drive(env);
             }
             Stage::Denied | Stage::Opening => self.on_closed(env),
-            Stage::Closing(_) | Stage::Gone => {}
+            Stage::Closing(..) | Stage::Gone => {}
         }
     }
 

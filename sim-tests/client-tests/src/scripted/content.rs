@@ -177,6 +177,18 @@ fn unmount_writes_back_and_closes() {
 }
 
 #[test]
+fn an_unmount_right_after_an_absence_closes_the_retained_session() {
+    let (mut net, _) = with_file(1, 1);
+    net.faults.crashed.insert(0);
+    net.pass(Duration::from_secs(12));
+    net.faults.crashed.remove(&0);
+    net.input(Input::Unmount);
+    assert!(net.run_until(Duration::from_secs(5), |net| net.trace.has_unmounted));
+    let mut requests = net.trace.master_requests.iter();
+    assert!(requests.any(|it| matches!(it.1, MasterRequest::CloseSession { .. })));
+}
+
+#[test]
 fn unmount_ends_without_a_cluster() {
     let (mut net, file) = with_file(1, 9);
     write(&mut net, 0, file, 0, b"too late");
