@@ -1,11 +1,12 @@
 //! Routes inputs, timers and the events of lower parts to their handlers.
 
-use polyfs_schema::request::RecallKind;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::request::{Recall, RecallKind};
 use polyfs_schema::vfs::Call;
 
 use super::calls::{completion, dispatch, locking, runner, sharing, signals};
 use super::content::calls::queue;
-use super::content::leases::{leaders, lease, recall, renewal, view_leases};
+use super::content::leases::{leaders, lease, recall, renewal, turns, view_leases};
 use super::content::reads::disk_results;
 use super::deferred::driver;
 use super::ops::machine::OpEvent;
@@ -23,9 +24,6 @@ use crate::programs::{FenceCause, ProgramId};
 pub(super) fn handle(parts: &mut Parts, input: Input) {
     let now = parts.env.now.mono;
     check::notice_absence(parts);
-    if let Input::Recall { recall, .. } = &input {
-        sharing::on_recall(parts, recall);
-    }
     match input {
         // A rescuer cannot know what its session has buffered, locked or open. Others wait until the session has expired.
         Input::Recall { .. } | Input::AskOpen { .. } | Input::Era { .. }
@@ -66,26 +64,11 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         Input::LeasesRenewed { message, node, by } => {
             renewal::on_response(&mut parts.content_context(), message, node, &by)
         }
-        Input::Recall { node, recall } => match recall.want {
-            RecallKind::View => view_leases::on_recall(
-                &mut parts.content_context(),
-                recall.group,
-                recall.ino,
-                recall.serial,
-            ),
-            RecallKind::Directory => {
-                let (layer, mut cx) = parts.deferred_context();
-                driver::on_recall(layer, &mut cx, recall.ino, recall.round);
+        Input::Recall { node, recall } => {
+            if !turns::postpone(&mut parts.files, &mut parts.env, node, &recall) {
+                on_recall(parts, node, recall);
             }
-            RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
-            RecallKind::Writers => recall::on_writers_query(&mut parts.content_context(), recall),
-            // The driver passes it to the mount's follower.
-            RecallKind::News => {}
-            RecallKind::LockFreed => locking::on_lock_freed(parts, recall.ino, recall.round),
-            RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
-                recall::on_recall(&mut parts.content_context(), node, recall)
-            }
-        },
+        }
         Input::AskOpen { inos } => runner::on_orphan_query(parts, inos),
         Input::Invalidated { ino } => recall::on_invalidated(&mut parts.content_context(), ino),
         Input::Era { session, notice } => era_notices::handle(parts, session, notice),
@@ -113,6 +96,30 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
     }
 }
 
+fn on_recall(parts: &mut Parts, node: NodeId, recall: Recall) {
+    sharing::on_recall(parts, &recall);
+    match recall.want {
+        RecallKind::View => view_leases::on_recall(
+            &mut parts.content_context(),
+            recall.group,
+            recall.ino,
+            recall.serial,
+        ),
+        RecallKind::Directory => {
+            let (layer, mut cx) = parts.deferred_context();
+            driver::on_recall(layer, &mut cx, recall.ino, recall.round);
+        }
+        RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
+        RecallKind::Writers => recall::on_writers_query(&mut parts.content_context(), recall),
+        // The driver passes it to the mount's follower.
+        RecallKind::News => {}
+        RecallKind::LockFreed => locking::on_lock_freed(parts, recall.ino, recall.round),
+        RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
+            recall::on_recall(&mut parts.content_context(), node, recall)
+        }
+    }
+}
+
 fn on_timer(parts: &mut Parts, wake: Wake) {
     match wake {
         Wake::Session | Wake::Renewal => parts.session.drive(&mut parts.env),
@@ -137,6 +144,11 @@ fn on_timer(parts: &mut Parts, wake: Wake) {
         Wake::Probe(group) => transfers::drive_probes(&mut parts.request_context(), group),
         Wake::Task(id) => runner::step_waiting(parts, id, OpEvent::Woken),
         Wake::Reclaim(ino) => locking::reclaim_next(parts, ino),
+        Wake::Turn(ino) => {
+            if let Some((node, recall)) = turns::take_postponed(&mut parts.files, ino) {
+                on_recall(parts, node, recall);
+            }
+        }
         Wake::File(ino) => queue::advance(&mut parts.content_context(), ino),
     }
     completion::send_ready(parts);

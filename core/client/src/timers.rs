@@ -26,13 +26,15 @@ pub(super) enum Wake {
     Renewal,
     /// The next attempt to reclaim a lock on this file.
     Reclaim(Ino),
+    /// The end of a minimum turn with this file's lease.
+    Turn(Ino),
 }
 
 impl Wake {
     const fn reason(self) -> &'static str {
         match self {
             Self::Session | Self::Renewal => "session",
-            Self::Leases => "leases",
+            Self::Leases | Self::Turn(_) => "leases",
             Self::Request(_) => "request",
             Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",

@@ -153,15 +153,18 @@ def web_requests(cluster: Cluster) -> Figures:
     return figures
 
 
-def appends(cluster: Cluster) -> Figures:
-    """In each turn, all three hosts append a line to one open file at once. The first turn warms up."""
+def appends(cluster: Cluster, size: int, burst: int) -> Figures:
+    """In each turn, all three hosts at once append `burst` lines to one open file. The first turn warms up."""
     log = cluster.new_directory() / "log"
-    log.write_bytes(header := DATA[: 8 * KIB])
+    log.write_bytes(header := os.urandom(size))
     cluster.remount()
-    lines = [[f"host {host} turn {turn}".ljust(99).encode() for host in range(3)] for turn in range(1 + cluster.profile.repeats)]
+    lines = [
+        [[f"host {host} turn {turn} line {line}".ljust(99).encode() for line in range(burst)] for host in range(3)]
+        for turn in range(1 + cluster.profile.repeats)
+    ]
 
-    def append(file: int, line: bytes) -> float:
-        return milliseconds(lambda: os.write(file, line + b"\n"))
+    def append(file: int, own: list[bytes]) -> float:
+        return milliseconds(lambda: [os.write(file, line + b"\n") for line in own]) / burst
 
     with contextlib.ExitStack() as stack:
         points = [cluster.filesystem.point, *(stack.enter_context(cluster.second_mount(steps=it)) for it in (1, 2))]
@@ -171,7 +174,7 @@ def appends(cluster: Cluster) -> Figures:
         with cluster.fast_links(), ThreadPoolExecutor(len(files)) as pool:
             _, *turns = [list(pool.map(append, files, of_turn)) for of_turn in lines]
     cluster.remount()
-    content, written = log.read_bytes(), list(itertools.chain(*lines))
+    content, written = log.read_bytes(), [line for of_turn in lines for own in of_turn for line in own]
     found = content[len(header) :].splitlines()
     lost = cluster.incoherent_percent(len(set(written) - set(found)), len(written), "appended lines are missing")
     if not content.startswith(header) or len(found) > len(written):

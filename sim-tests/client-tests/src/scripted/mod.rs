@@ -25,3 +25,4 @@ mod slow_links;
 mod times;
 mod troubles;
 mod truncation;
+mod turns;

@@ -9,7 +9,7 @@ use polyfs_schema::request::{
 };
 
 use super::lease_state::{Contention, Flush, RecallStage, Recalling};
-use super::pages;
+use super::{pages, turns};
 use crate::content::state::cache::ContentCache;
 use crate::content::state::context::ContentContext;
 use crate::content::state::inode::Reservation;
@@ -216,6 +216,7 @@ pub(in crate::content) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
             if (!drained || reading) && !planted {
                 return;
             }
+            turns::on_ended(file);
             if recall.want == RecallKind::Share {
                 if let Some(held) = &mut file.lease.held {
                     held.kind = LeaseKind::Shared;

@@ -1,7 +1,7 @@
 //! The state of one file's lease, and of a recall in progress (P8).
 
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::request::{ContentOp, LeaseKind, LeaseSerial, RecallKind};
+use polyfs_schema::request::{ContentOp, LeaseKind, LeaseSerial, Recall, RecallKind};
 use polyfs_schema::time::Instant;
 
 /// A lease this mount holds.
@@ -66,6 +66,17 @@ pub(in crate::content) enum Contention {
     PassedOn,
 }
 
+/// How long the mount keeps an exclusive lease that another one wants.
+#[derive(Debug, Default)]
+pub(in crate::content) enum Turn {
+    #[default]
+    UntilRecalled,
+    /// A write was waiting when the last turn ended, so the next has a minimum length.
+    Minimum,
+    /// This recall, from this node, waits for the end of the turn.
+    Ending(NodeId, Recall),
+}
+
 /// A file's lease and the requests that concern it.
 #[derive(Debug, Default)]
 pub(in crate::content) struct LeaseState {
@@ -77,6 +88,7 @@ pub(in crate::content) struct LeaseState {
     pub(in crate::content) mapping: bool,
     pub(in crate::content) recall: Option<Recalling>,
     pub(in crate::content) contention: Contention,
+    pub(in crate::content) turn: Turn,
     /// A write under it has failed, so it must be abandoned rather than released.
     pub(in crate::content) failed: bool,
     /// Grants up to this serial have been returned.

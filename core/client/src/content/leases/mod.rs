@@ -11,4 +11,5 @@ pub(super) mod own_writes;
 pub(crate) mod pages;
 pub(crate) mod recall;
 pub(crate) mod renewal;
+pub(crate) mod turns;
 pub(crate) mod view_leases;
