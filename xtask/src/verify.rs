@@ -178,7 +178,8 @@ fn docs(workspace: &Workspace) -> Result<Counts> {
     let deny = "build.rustdocflags=[\"-D\",\"warnings\"]";
     let arguments = ["doc", "--locked", "--workspace", "--no-deps"];
     let more = ["--document-private-items", "--config", deny];
-    step(workspace, &[&arguments[..], &more].concat(), 20)
+    // CI runs this at the lowest priority, so it may wait for all of the tests.
+    step(workspace, &[&arguments[..], &more].concat(), 60)
 }
 
 fn tests(workspace: &Workspace) -> Result<Counts> {
