@@ -367,6 +367,11 @@ impl Views {
         )
     }
 
+    /// Whether a leader of the region has responded to this client.
+    pub(crate) fn has_heard(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
+    }
+
     /// Invalidates everything: an ended session receives no recalls.
     pub(crate) fn forget_session(&mut self, last: MessageId) {
         self.invalidate_all(last);

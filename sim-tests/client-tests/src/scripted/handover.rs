@@ -8,6 +8,7 @@ use polyfs_client::{Client, ImportError, SuspendError};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
+use polyfs_schema::level::Levels;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::vfs::{Call, Handle, Reply};
@@ -17,7 +18,7 @@ use super::script::{
     A, B, BOTH, OUT_OF_SPACE, SECOND, end, lose_lock, open, read, sync, take_over, with_file, write,
 };
 use crate::calls::{self, File, attr, make};
-use crate::cluster::{Cluster, ROOT};
+use crate::cluster::{Cluster, Config, ROOT};
 use crate::rng::Rng;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -131,6 +132,22 @@ fn a_write_that_follows_the_start_of_a_handover_is_saved_by_it() {
     }
     assert!(net.now.mono.since(began) < SECOND / 4, "it awaited a timer");
     assert_eq!(net.inode(file.0).size, 6);
+}
+
+#[test]
+fn an_unmount_right_after_a_handover_returns_the_views_from_its_last_call() {
+    let mut net = Cluster::new(Config::two_mounts(Levels::BUILD.newest));
+    let mkdir = |name| make(ROOT, name, FileKind::Directory);
+    net.call(mkdir("first")).unwrap();
+    begin(&mut net);
+    net.call(mkdir("last")).unwrap();
+    let record = net.until(|it| it.clients[0].poll_suspended());
+    net.resume(0, Some(&record.unwrap()));
+    net.input(Input::Unmount);
+    assert!(net.run_until(SECOND, |net| net.trace.has_unmounted));
+    net.faults.crashed.insert(0);
+    let change = net.start_on(1, mkdir("other"));
+    assert!(net.finishes_within(SECOND / 10, change));
 }
 
 #[test]

@@ -42,7 +42,14 @@ pub(crate) fn on_recall(
 
 /// Returns all views, so that other mounts need not wait for them to expire.
 pub(crate) fn release_all(cx: &mut ContentContext<'_>) {
-    let (used, generation) = cx.metadata.views.in_use(cx.env.now.mono);
+    let (mut used, generation) = cx.metadata.views.in_use(cx.env.now.mono);
+    // Right after a handover, these may still count the last views of this client's predecessor.
+    for (&group, led) in &cx.files.leaders.led {
+        if !led.suspected && !cx.metadata.views.has_heard(group) {
+            let term = led.term;
+            used.push(Leadership { group, term });
+        }
+    }
     cx.metadata.views.invalidate_all(cx.env.last_message());
     for Leadership { group, term } in used {
         if let Some(place) = cx.regions.first_place(group) {
