@@ -42,8 +42,8 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 /// of a directory with many parts contend too: seeds 804 and 1256 of the growing profile take 4 s.
 const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 
-/// The longest that a call waits without progress, under any faults: its deadline plus a mount's pause.
-const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
+/// The longest that a call waits without progress, under any faults: its deadline, on a clock that drifts.
+const CALL_MAX_ROUGH: Duration = Duration::from_secs(31);
 
 const fn seeds(weather: Weather) -> Range<u64> {
     match weather {

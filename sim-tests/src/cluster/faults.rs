@@ -342,15 +342,15 @@ impl Cluster {
     /// As [`Self::some_faults`], with the node that the first fault hits.
     pub(super) async fn some_faults_at(&self, first: Option<usize>) {
         let began = self.world.now();
-        if let Some(fault) = self.fault_round(first).await {
-            self.judge_gap(fault, began).await;
+        if self.fault_round(first).await {
+            self.judge_gap(began).await;
         }
     }
 
-    /// Injects one round of faults. Returns its only fault, if the bound on failover applies to it.
-    pub(super) async fn fault_round(&self, mut first: Option<usize>) -> Option<Fault> {
+    /// Injects one round of faults. Returns whether it had only one, to which the bound on failover applies.
+    pub(super) async fn fault_round(&self, mut first: Option<usize>) -> bool {
         let mut atlas = Atlas::default();
-        let (mut together, mut bounded) = (Vec::new(), None);
+        let (mut together, mut is_bounded) = (Vec::new(), false);
         let count = [1, 1, 1, 2, 3, 4][self.below(6)];
         for _ in 0..if self.plan.singly { 1 } else { count } {
             let fault = self.plan.mix[self.below(self.plan.mix.len())];
@@ -358,7 +358,7 @@ impl Cluster {
             if atlas.admits(fault, number, &self.shared) {
                 let delay = Duration::from_millis(self.world.random() % APART);
                 let is_first = together.is_empty();
-                bounded = (is_first && self.is_of_one_node(fault, number)).then_some(fault);
+                is_bounded = is_first && self.is_of_one_node(fault, number);
                 together.push(async move {
                     if !is_first {
                         self.world.sleep(delay).await;
@@ -371,7 +371,7 @@ impl Cluster {
             self.shared.seen.mark("several faults at a time");
         }
         join_all(together).await;
-        bounded
+        is_bounded
     }
 
     /// Injects one fault, and records it in the story.

@@ -97,7 +97,7 @@ fn expect_right_blame(scenario: &Scenario, target: Target, fault: GrayFault) {
     // A follower may read nothing, and elections replace a node whose connections are blocked.
     let may_hide = matches!(
         fault,
-        GrayFault::SlowReads(_) | GrayFault::DropsLargeFrames(_)
+        GrayFault::SlowReads(_) | GrayFault::DropsLargeFrames(_) | GrayFault::Cut(_)
     );
     if is_host && !may_hide && outliers.is_empty() {
         scenario.violation("the victim is no outlier".to_owned());
@@ -262,6 +262,13 @@ fn one_host_loses_incoming_large_frames() {
 #[test]
 fn one_host_loses_large_frames() {
     is_masked(Target::Host, GrayFault::DropsLargeFrames(Direction::Both));
+}
+
+/// Its heartbeats still arrive.
+#[test]
+#[ignore = "a variant, for `cargo xtask nightly`"]
+fn one_host_receives_nothing() {
+    is_masked(Target::Host, GrayFault::Cut(Direction::In));
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Measures how long calls wait without progress. A mount's timeout restarts whenever data of the call's file is saved.
+//! Measures how long calls wait without progress. A mount's timeout restarts whenever data of the call's file is saved,
+//! and does not count the mount's own pauses.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,10 +19,15 @@ pub(super) struct Stalls {
     writes: SortedMap<(ClientId, MessageId), Ino>,
     /// When a mount learned that such a write had succeeded.
     saved: SortedMap<(ClientId, Ino), Vec<u64>>,
+    pauses: SortedMap<ClientId, Vec<Range<u64>>>,
     longest: (Duration, usize),
 }
 
 impl Stalls {
+    pub(super) fn paused(&mut self, client: ClientId, during: Range<u64>) {
+        self.pauses.entry(client).or_default().push(during);
+    }
+
     pub(super) fn sent(&mut self, client: ClientId, message: MessageId, body: &RequestBody) {
         if let RequestBody::DataOp(
             DataOp::Write { chunk, .. }
@@ -52,7 +58,10 @@ impl Stalls {
         let progress = saved.into_iter().flatten().filter(|at| ran.contains(at));
         let mut since = ran.start;
         for &at in progress.chain([&ran.end]) {
-            let stall = Duration::from_nanos(at - std::mem::replace(&mut since, at));
+            let from = std::mem::replace(&mut since, at);
+            let pauses = self.pauses.get(&client).into_iter().flatten();
+            let paused = pauses.map(|it| it.end.min(at).saturating_sub(it.start.max(from)));
+            let stall = Duration::from_nanos(at - from - paused.sum::<u64>());
             if stall > self.longest.0 {
                 self.longest = (stall, event);
             }

@@ -724,6 +724,7 @@ impl World {
         }
         let until = now + nanos(span);
         self.paused.insert(mount, until);
+        self.stalls.paused(mount, now..until);
         self.mark("mount paused");
     }
 

@@ -14,9 +14,6 @@ use crate::cluster::programs::INSIDE;
 use crate::cluster::{Cluster, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
-/// A simulated connection delivers for this long without acknowledgements, so a leader that hears nobody keeps its followers.
-/// TCP stops sending new data at its first retransmission timeout.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(6);
 /// Every mount makes a call within this, however short a fault was.
 const AFTER: Duration = Duration::from_millis(500);
 /// The bound is for a local network: a call may need dozens of round trips.
@@ -29,13 +26,6 @@ impl Fault {
             self.scope(),
             Scope::Node | Scope::Groups | Scope::Members | Scope::Waypoint
         )
-    }
-
-    fn gap_max(self) -> Duration {
-        match self {
-            Self::OneWay => UNACKNOWLEDGED_MAX + GAP_MAX,
-            _ => GAP_MAX,
-        }
     }
 }
 
@@ -53,10 +43,9 @@ impl Cluster {
     }
 
     /// Judges the calls that were under way from then until now.
-    pub(in crate::cluster) async fn judge_gap(&self, fault: Fault, from: Duration) {
-        let gap_max = fault.gap_max();
-        let during = from.saturating_sub(gap_max)..self.world.now() + AFTER;
-        self.world.sleep(gap_max + AFTER).await;
+    pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
+        let during = from.saturating_sub(GAP_MAX)..self.world.now() + AFTER;
+        self.world.sleep(GAP_MAX + AFTER).await;
         let (notes, history) = (&self.shared.notes, self.shared.notes.history());
         let mut calls = notes.times();
         // The calls of a mount that has died with its node never end.
@@ -79,7 +68,7 @@ impl Cluster {
         self.shared
             .seen
             .mark("gap under the fault of one node judged");
-        if gap > gap_max {
+        if gap > GAP_MAX {
             self.shared.laws.break_one(format!(
                 "the fault of one node kept a call waiting: {gap:.2?}, after {from:.3?}"
             ));
