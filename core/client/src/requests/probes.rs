@@ -134,6 +134,12 @@ impl Probes {
         probes.any(|probe| (probe.group, probe.node) == (group, node))
     }
 
+    /// Whether a node has left a probe of any region unanswered for `timeout`.
+    pub(super) fn is_overdue(&self, now: Instant, node: NodeId, timeout: Duration) -> bool {
+        let mut probes = self.in_flight.values();
+        probes.any(|it| it.node == node && (timeout..PROBE_LIFE).contains(&now.since(it.sent)))
+    }
+
     /// Registers a probe, unless that replica has yet to answer the last one.
     pub(super) fn try_send(&mut self, message: MessageId, probe: Probe) -> bool {
         let is_free = !self.awaits(probe.group, probe.node);

@@ -15,7 +15,9 @@ use polyfs_schema::time::Instant;
 
 use super::context::RequestContext;
 use super::local_replicas::LocalRead;
-use super::pending::{Flight, Owner, PendingRequest, RetryState, is_patient, is_unfenced};
+use super::pending::{
+    FAILOVER_PAUSE, Flight, Owner, PendingRequest, RetryState, is_patient, is_unfenced,
+};
 use super::target::target;
 use super::{admission, batching, transfers};
 use crate::env::Env;
@@ -181,10 +183,15 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     }
     *count += 1;
     let message = cx.env.next_message();
+    let timeout = cx.env.links.timeout(node, CLIENT_RETRY);
     let wait = if is_patient(&pending.body) {
         REQUEST_DEADLINE
+    } else if is_probed && local.is_none() && cx.requests.probes.is_overdue(now, node, timeout / 2)
+    {
+        // Followers name a failed leader until they have elected another, so the probes go on.
+        FAILOVER_PAUSE
     } else {
-        cx.env.links.timeout(node, CLIENT_RETRY)
+        timeout
     };
     forget_finished(&mut pending.retry.messages, &cx.requests.flights);
     pending.retry.local = local.map(|node| LocalRead {

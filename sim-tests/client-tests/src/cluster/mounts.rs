@@ -240,6 +240,7 @@ impl Cluster {
                 node,
                 frame,
             } => {
+                self.trace.frames.push(node);
                 if !self.is_partitioned(mount)
                     && let Some(by) = self.renew_leases(node, &frame)
                 {

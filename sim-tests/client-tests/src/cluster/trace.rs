@@ -38,6 +38,8 @@ pub(crate) struct Trace {
     pub payload_bytes: usize,
     /// The regions that the last lease frame named.
     pub frame_regions: BTreeSet<GroupId>,
+    /// The node of each lease frame.
+    pub frames: Vec<NodeId>,
     /// The number of times that a kernel had to drop a file's pages.
     pub invalidations: usize,
     /// Each mount and file whose locks were lost.

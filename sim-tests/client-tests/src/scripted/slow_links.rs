@@ -144,8 +144,8 @@ fn bytes_of_an_unfinished_write_count_as_progress() {
     assert_eq!(finish(&mut net, call), Reply::Done);
 }
 
-#[test]
-fn a_write_follows_a_silent_leaders_successor() {
+/// The leader of the data regions has just stopped responding.
+fn with_silent_leader() -> (Cluster, File) {
     let (mut net, file) = shaped(1000, 0);
     copy(&mut net, file, 1);
     fsync(&mut net, file.0);
@@ -157,6 +157,12 @@ fn a_write_follows_a_silent_leaders_successor() {
     copy(&mut net, file, 1);
     fsync(&mut net, file.0);
     net.faults.dead = old;
+    (net, file)
+}
+
+#[test]
+fn a_write_follows_a_silent_leaders_successor() {
+    let (mut net, file) = with_silent_leader();
     copy(&mut net, file, 1);
     let call = start_sync(&mut net, file.0);
     net.pass(2 * SECOND);
@@ -169,6 +175,42 @@ fn a_write_follows_a_silent_leaders_successor() {
         4 * MIB,
         "the last write went to each leader once"
     );
+}
+
+#[test]
+fn a_write_to_a_leader_that_ignores_probes_waits_for_no_timeout() {
+    let (mut net, file) = with_silent_leader();
+    let silent = net.faults.dead;
+    net.move_leaders(|space, it| silent.filter(|_| space == Space::Data).unwrap_or(it));
+    net.publish_map();
+    copy(&mut net, file, 1);
+    start_sync(&mut net, file.0);
+    let Ok(Reply::Created(attr, handle)) = net.call(calls::create(ROOT, "second")) else {
+        panic!("not created");
+    };
+    net.pass(2 * SECOND);
+    copy(&mut net, (attr.ino, handle), 1);
+    let call = start_sync(&mut net, attr.ino);
+    let carried = net.network.bottleneck.carried;
+    assert!(net.run_until(SECOND, |it| it.network.bottleneck.carried > carried));
+    net.pass(SECOND / 20);
+    net.move_leaders(|_, _| NodeId(3));
+    let elected = net.now.mono;
+    finish(&mut net, call);
+    assert!(net.now.mono.since(elected) < SECOND / 3);
+}
+
+/// A node can announce that it has become the leader only on a route that a frame has given it.
+#[test]
+fn a_busy_mount_sends_a_few_lease_frames_to_followers() {
+    let (mut net, _) = shaped(1000, 0);
+    net.pass(SECOND);
+    net.trace.frames.clear();
+    net.pass(8 * SECOND);
+    let frames_to = |node| net.trace.frames.iter().filter(|it| it.0 == node).count();
+    let mut counts = [1, 2, 3].map(frames_to);
+    counts.sort_unstable();
+    assert_eq!((counts[0], counts[2]), (2, 16));
 }
 
 #[test]

@@ -75,6 +75,8 @@ pub(in crate::content) struct Leaders {
     pub(super) frames_at: Option<Instant>,
     /// The nodes that have announced a leader change since the last frames.
     pub(super) announced: SortedSet<NodeId>,
+    /// The rounds of frames since one went to all replicas.
+    pub(super) round: u32,
     pub(in crate::content) dormancy: Dormancy,
     /// The regions that were told this session's volume unasked.
     pub(super) informed: SortedSet<GroupId>,

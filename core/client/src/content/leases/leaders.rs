@@ -35,6 +35,8 @@ const SILENCE_MAX: Duration = FRAME_LIFE.saturating_sub(LEASE_RENEWAL.saturating
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// Grants that arrive within this time share one early renewal.
 const EARLY_RENEWAL: Duration = Duration::from_millis(20);
+/// One round of frames in so many goes to all replicas. That gives their nodes a route on which to announce a leader change.
+const ROUNDS_PER_ROUTE: u32 = 8;
 /// With this many regions or fewer, none counts as idle: their cached views are worth the traffic.
 const FEW: usize = 8;
 /// A region with no file in use is idle this long after its last grant.
@@ -312,11 +314,13 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
     }
     cx.files.leaders.dormancy.leave();
     let mut nodes = core::mem::take(&mut cx.files.leaders.announced);
+    cx.files.leaders.round = (cx.files.leaders.round + 1) % ROUNDS_PER_ROUTE;
     let leaders = &cx.files.leaders;
     nodes.extend(leaders.led.values().map(|led| led.node));
     // An idle region's new leader also waits for this mount, which would not otherwise find it.
-    let unsure =
-        |(_, led): &(&GroupId, &LeaderState)| led.suspected || is_idle(cx.files, cx.env, led);
+    let unsure = |(_, led): &(&GroupId, &LeaderState)| {
+        leaders.round == 0 || led.suspected || is_idle(cx.files, cx.env, led)
+    };
     for (group, _) in leaders.led.iter().filter(unsure) {
         nodes.extend(cx.regions.replicas(*group));
     }
