@@ -151,7 +151,7 @@ pub enum WriterMatch {
 pub struct Follower {
     /// Its replica.
     pub id: ReplicaId,
-    /// It is responsive, and neither stalled, suspended nor an outlier of the failure detector.
+    /// It is responsive, and neither stalled, suspended nor a recent outlier of the failure detector.
     pub can_forward: bool,
     /// A writer's uplink already carries one copy, so it goes last.
     pub writer: WriterMatch,

@@ -117,9 +117,9 @@ impl<R: Runtime> Server<R> {
         let payload = match payloads {
             Payloads::Attached(payload) if fetcher.is_none() => payload,
             payloads => {
-                let (runtime, links) = (self.node.runtime(), self.node.links().clone());
+                let links = self.node.links().clone();
                 let start =
-                    || Fetcher::start(runtime, links, Arc::clone(from), stream, sender.clone());
+                    || Fetcher::start(replica, links, Arc::clone(from), stream, sender.clone());
                 fetcher.get_or_insert_with(start).push(ends, head, payloads);
                 return Ok(());
             }

@@ -255,12 +255,13 @@ impl<R: Runtime> ChainLink<R> {
             let (conn, progress) = (&member.conn, member.progress.lock());
             let is_stalled =
                 !progress.in_flight.is_empty() && now.since(progress.since) >= stall_timeout;
-            // An outlier may keep acknowledging, but every commit would wait for it at the head of the chain.
+            // An outlier may keep acknowledging, but every commit would wait for it at the head of the chain. A recent one may
+            // relapse.
             let report = (self.network.log.detector()).with(|it, now| it.peer(now, member.node));
             Follower {
                 id: *id,
                 can_forward: !is_stalled
-                    && report.is_none_or(|it| it.fitness < Fitness::Slow)
+                    && report.is_none_or(|it| it.fitness == Fitness::Healthy)
                     && conn.stats().is_responsive()
                     && !chain.is_suspended(now, *id),
                 writer: conn

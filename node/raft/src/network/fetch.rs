@@ -13,12 +13,14 @@ use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 use polyfs_replication::forwarding::{RATE_CHECK, TIMEOUT};
+use polyfs_schema::condition::Fitness;
 use polyfs_schema::limits::{FRAME_PAYLOAD_BYTES_MAX, REQUEST_DEADLINE};
 use polyfs_schema::raft::PayloadSource;
 
 use super::append_request;
 use super::append_stream::WINDOW;
 use super::chain::LAN_ROUND_TRIP;
+use crate::detector::SharedDetector;
 use crate::log::GroupLog;
 use crate::replica::{AppendSender, Replica};
 use crate::types::{LogId, log_id, split_entry};
@@ -48,6 +50,7 @@ pub(super) fn checksum(payloads: &[Bytes]) -> u32 {
 /// Completes the appends of one stream concurrently and passes them to Raft in order. Dropping it abandons them.
 pub struct Fetcher<R: Runtime> {
     links: Links<R>,
+    detector: SharedDetector,
     queue: mpsc::UnboundedSender<PendingAppend>,
     task: AbortHandle,
 }
@@ -55,7 +58,7 @@ pub struct Fetcher<R: Runtime> {
 impl<R: Runtime> Fetcher<R> {
     /// The first append that cannot be completed ends the stream, and the leader sends it again.
     pub fn start(
-        runtime: &R,
+        replica: &Replica<R>,
         links: Links<R>,
         leader: Arc<Conn>,
         stream: u64,
@@ -81,17 +84,23 @@ impl<R: Runtime> Fetcher<R> {
                 }
             }
         });
-        runtime.spawn(async move { deliver.await.unwrap_or_default() });
-        Self { links, queue, task }
+        let log = &replica.state().log;
+        (log.runtime()).spawn(async move { deliver.await.unwrap_or_default() });
+        Self {
+            links,
+            detector: log.detector().clone(),
+            queue,
+            task,
+        }
     }
 
     /// Queues the stream's next append.
     pub fn push(&self, ends: Ends, head: AppendHead, payloads: Payloads) {
-        let links = self.links.clone();
+        let (links, detector) = (self.links.clone(), self.detector.clone());
         let pending: PendingAppend = Box::pin(async move {
             let payload = match payloads {
                 Payloads::Attached(payload) => payload,
-                Payloads::At(source) => fetch(&links, ends, &head, source).await?,
+                Payloads::At(source) => fetch(&links, &detector, ends, &head, source).await?,
             };
             Ok((head, payload))
         });
@@ -108,6 +117,7 @@ impl<R: Runtime> Drop for Fetcher<R> {
 
 async fn fetch<R: Runtime>(
     links: &Links<R>,
+    detector: &SharedDetector,
     ends: Ends,
     head: &AppendHead,
     source: PayloadSource,
@@ -149,6 +159,11 @@ async fn fetch<R: Runtime>(
             || stats.silence >= REQUEST_DEADLINE + stats.round_trip * 4
         {
             return Err("the source is unresponsive");
+        }
+        // Over lossy links a payload trickles for seconds.
+        let report = detector.with(|it, now| it.peer(now, source.node));
+        if report.is_some_and(|it| it.fitness >= Fitness::Slow) {
+            return Err("the source is an outlier");
         }
         if check.is_multiple_of(RATE_CHECK.as_secs() * CHECKS_PER_SECOND) {
             if (stats.transferred - transferred) / RATE_CHECK.as_secs() < source.required_rate {
