@@ -7,15 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use polyfs_model::availability::Kind;
+use polyfs_model::availability::{Kind, PAUSE_MAX};
 
 use self::trial::{Target, Trial};
 use crate::nemesis::gray::Direction::{Both, Out};
 use crate::nemesis::gray::{GrayFault, HANGS};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest call on a healthy machine.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The rate must be back within this time. A fault lasts at least so long, which is longer than a session.
 const ADAPTATION: Duration = Duration::from_secs(15);
 /// The span over which a rate is measured.

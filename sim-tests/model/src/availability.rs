@@ -13,6 +13,8 @@ use polyfs_schema::status::Verdict;
 
 /// Status must report calls that have been stuck for this long.
 pub const STUCK: Duration = Duration::from_secs(10);
+/// The longest that a call waits for a failover. Mounts find a cluster that serves again within it.
+pub const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// What a worker does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -262,7 +264,8 @@ impl Record {
     }
 
     /// The first status that was `ok` although a call was stuck, and the first that was not `unavailable` although no
-    /// mount could read. Each condition must have held from [`STUCK`] before the command until its end.
+    /// mount could read. Each condition must have held from [`STUCK`] before the command until its end. A cluster that has
+    /// just recovered is rightly only `degraded` until its mounts have reconnected, so reads count for [`PAUSE_MAX`] longer.
     #[must_use]
     pub fn untrue_reports(&self) -> Vec<String> {
         let Entries { calls, reports, .. } = &*self.entries();
@@ -285,7 +288,7 @@ impl Record {
         let mut available = windows.filter(|it| it.2 != Verdict::Unavailable);
         let unreadable = available.find_map(|(from, to, verdict)| {
             let mut reads = calls.iter().filter(|it| it.worker.kind == Kind::Read);
-            (!reads.any(|it| it.is_ok && (from..=to).contains(&it.ended))).then(|| {
+            (!reads.any(|it| it.is_ok && (from..to + PAUSE_MAX).contains(&it.ended))).then(|| {
                 format!(
                     "status is {verdict:?} at {to:.1?}, when no mount has read since {from:.1?}"
                 )
@@ -322,5 +325,6 @@ fn a_status_is_untrue_only_if_calls_were_stuck_throughout() {
     assert_eq!(untrue(Kind::Read, 20, Verdict::Ok), 2);
     assert_eq!(untrue(Kind::Read, 20, Verdict::Degraded), 1);
     assert_eq!(untrue(Kind::Read, 20, Verdict::Unavailable), 0);
-    assert_eq!(untrue(Kind::Read, 16, Verdict::Degraded), 0);
+    assert_eq!(untrue(Kind::Read, 19, Verdict::Degraded), 0);
+    assert_eq!(untrue(Kind::Read, 19, Verdict::Ok), 1);
 }

@@ -13,7 +13,7 @@ mod scenario;
 
 use std::time::Duration;
 
-use polyfs_model::availability::{Kind, LeaderChanges};
+use polyfs_model::availability::{Kind, LeaderChanges, PAUSE_MAX};
 use polyfs_runtime_sim::true_time;
 use polyfs_schema::condition::Resource;
 use polyfs_schema::status::Verdict;
@@ -24,7 +24,6 @@ use crate::support;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HALF_SECOND: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The rate is measured from this long after the fault began.
 const ADAPTATION: Duration = Duration::from_secs(15);
 const MEASUREMENT: Duration = Duration::from_secs(6);

@@ -85,9 +85,10 @@ fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
     }
 }
 
+/// The copy is long enough to outweigh its start, in which the leader sends two copies until it finds its link full.
 #[test]
 fn a_full_lan_link_carries_one_copy() {
-    check_on_lan(200, 40, Writer::Follower, Failure::None);
+    check_on_lan(200, 64, Writer::Follower, Failure::None);
 }
 
 #[test]

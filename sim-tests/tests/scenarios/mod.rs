@@ -89,6 +89,13 @@ fn calls_go_on_soon_when_a_leader_dies_with_its_mount() {
     }
 }
 
+/// A leader that hears nobody can still send heartbeats.
+#[test]
+fn calls_go_on_soon_when_a_node_is_cut_off_in_one_direction() {
+    let mark = "gap under the fault of one node judged";
+    check(&Plan::of(Fault::OneWay), 0..8, mark);
+}
+
 /// Three nodes whose regions split.
 fn splitting(fault: Fault) -> Plan {
     Plan {

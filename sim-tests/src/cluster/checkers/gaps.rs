@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_model::availability::PAUSE_MAX;
 use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use crate::cluster::faults::Scope;
 use crate::cluster::programs::INSIDE;
 use crate::cluster::{Cluster, Fault, atlas};
 
-const GAP_MAX: Duration = Duration::from_secs(3);
 /// Every mount makes a call within this, however short a fault was.
 const AFTER: Duration = Duration::from_millis(500);
 /// The bound is for a local network: a call may need dozens of round trips.
@@ -44,8 +44,8 @@ impl Cluster {
 
     /// Judges the calls that were under way from then until now.
     pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
-        let during = from.saturating_sub(GAP_MAX)..self.world.now() + AFTER;
-        self.world.sleep(GAP_MAX + AFTER).await;
+        let during = from.saturating_sub(PAUSE_MAX)..self.world.now() + AFTER;
+        self.world.sleep(PAUSE_MAX + AFTER).await;
         let (notes, history) = (&self.shared.notes, self.shared.notes.history());
         let mut calls = notes.times();
         // The calls of a mount that has died with its node never end.
@@ -68,7 +68,7 @@ impl Cluster {
         self.shared
             .seen
             .mark("gap under the fault of one node judged");
-        if gap > GAP_MAX {
+        if gap > PAUSE_MAX {
             self.shared.laws.break_one(format!(
                 "the fault of one node kept a call waiting: {gap:.2?}, after {from:.3?}"
             ));
