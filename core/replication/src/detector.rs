@@ -176,8 +176,9 @@ impl Detector {
     /// each with the time for which its link has moved no bulk data.
     pub fn begin_probes(&mut self, now: Instant, peers: &[(NodeId, Duration)]) -> Vec<NodeId> {
         let now = self.clock.at(now);
-        // A stall concerns every group, and each needs a voter that is known to be faster.
-        let needs_all = self.disks.wait(now) >= STALLED_DISK / 2;
+        // An outlier's every group needs a voter that is known to be faster, and its every leader must know to avoid it.
+        let needs_all =
+            self.disks.wait(now) >= STALLED_DISK / 2 || self.condition.fitness >= Fitness::Slow;
         self.links.begin_probes(now, peers, needs_all)
     }
 

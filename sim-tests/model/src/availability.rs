@@ -287,8 +287,9 @@ impl Record {
         });
         let mut available = windows.filter(|it| it.2 != Verdict::Unavailable);
         let unreadable = available.find_map(|(from, to, verdict)| {
+            let end = to + PAUSE_MAX * u32::from(verdict == Verdict::Degraded);
             let mut reads = calls.iter().filter(|it| it.worker.kind == Kind::Read);
-            (!reads.any(|it| it.is_ok && (from..to + PAUSE_MAX).contains(&it.ended))).then(|| {
+            (!reads.any(|it| it.is_ok && (from..end).contains(&it.ended))).then(|| {
                 format!(
                     "status is {verdict:?} at {to:.1?}, when no mount has read since {from:.1?}"
                 )
@@ -326,5 +327,5 @@ fn a_status_is_untrue_only_if_calls_were_stuck_throughout() {
     assert_eq!(untrue(Kind::Read, 20, Verdict::Degraded), 1);
     assert_eq!(untrue(Kind::Read, 20, Verdict::Unavailable), 0);
     assert_eq!(untrue(Kind::Read, 19, Verdict::Degraded), 0);
-    assert_eq!(untrue(Kind::Read, 19, Verdict::Ok), 1);
+    assert_eq!(untrue(Kind::Read, 19, Verdict::Ok), 2);
 }

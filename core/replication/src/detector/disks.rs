@@ -10,6 +10,8 @@ use super::gauge::{Gauge, WINDOW};
 const OPERATION_BYTES: usize = 4 << 20;
 /// A checkpoint counts as this many operations.
 const CHECKPOINT_OPERATIONS: u32 = 8;
+/// Calls wait for payloads, so an unfinished write of any size counts as at most this many.
+const PENDING_OPERATIONS_MAX: u32 = 2;
 
 /// The kinds of disk operations. They may use different disks and threads, so one must not hide the stall of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,17 +31,25 @@ pub enum DiskWork {
 impl DiskWork {
     const KINDS: usize = 5;
 
-    /// Its queue, and the number of operations that it counts as.
-    pub(super) fn queue_and_weight(self) -> (usize, u32) {
+    const fn queue(self) -> usize {
         match self {
-            Self::Log => (0, 1),
+            Self::Log => 0,
+            Self::Payloads(_) => 1,
+            Self::Checkpoint => 2,
+            Self::Read => 3,
+            Self::Lookup => 4,
+        }
+    }
+
+    /// The number of operations that it counts as: once it has ended, and until then.
+    fn weights(self) -> (u32, u32) {
+        match self {
+            Self::Log | Self::Read | Self::Lookup => (1, 1),
             Self::Payloads(bytes) => {
-                let operations = u32::try_from(bytes / OPERATION_BYTES).unwrap_or(u32::MAX);
-                (1, operations.max(1))
+                let count = u32::try_from(bytes / OPERATION_BYTES).map_or(u32::MAX, |it| it.max(1));
+                (count, count.min(PENDING_OPERATIONS_MAX))
             }
-            Self::Checkpoint => (2, CHECKPOINT_OPERATIONS),
-            Self::Read => (3, 1),
-            Self::Lookup => (4, 1),
+            Self::Checkpoint => (CHECKPOINT_OPERATIONS, CHECKPOINT_OPERATIONS),
         }
     }
 }
@@ -49,14 +59,14 @@ impl DiskWork {
 struct Queue {
     pending: u32,
     progress: Instant,
-    weight: u32,
+    weights: (u32, u32),
 }
 
 impl Queue {
     fn wait(&self, now: Instant) -> Duration {
         match self.pending {
             0 => Duration::ZERO,
-            _ => now.since(self.progress) / self.weight,
+            _ => now.since(self.progress) / self.weights.1,
         }
     }
 }
@@ -72,18 +82,17 @@ pub(super) struct Disks {
 
 impl Disks {
     pub(super) fn begin(&mut self, now: Instant, work: DiskWork) {
-        let (index, weight) = work.queue_and_weight();
-        let queue = &mut self.queues[index];
+        let queue = &mut self.queues[work.queue()];
         if queue.pending == 0 {
-            (queue.progress, queue.weight) = (now, weight);
+            (queue.progress, queue.weights) = (now, work.weights());
         }
         queue.pending += 1;
     }
 
     pub(super) fn end(&mut self, now: Instant, work: DiskWork) {
-        let queue = &mut self.queues[work.queue_and_weight().0];
-        let took = queue.wait(now);
+        let queue = &mut self.queues[work.queue()];
         queue.pending = queue.pending.checked_sub(1).expect("it has begun");
+        let took = now.since(queue.progress) / queue.weights.0;
         queue.progress = now;
         self.delays.record(now, took);
         if work == DiskWork::Log {
@@ -102,7 +111,7 @@ impl Disks {
     }
 
     pub(super) fn log_wait(&self, now: Instant) -> Duration {
-        self.queues[DiskWork::Log.queue_and_weight().0].wait(now)
+        self.queues[DiskWork::Log.queue()].wait(now)
     }
 
     /// The times of the last two log writes, the latest first, if that was recent.

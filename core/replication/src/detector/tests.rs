@@ -140,10 +140,11 @@ use Fitness::{Healthy, Recovering, Slow, Stalled};
 #[test]
 fn every_kind_of_disk_work_can_stall_a_node() {
     use DiskWork::{Checkpoint, Log, Lookup, Payloads, Read};
-    for work in [Log, Payloads(1 << 20), Read, Lookup, Checkpoint] {
+    let small = [Log, Payloads(1 << 20), Read, Lookup].map(|it| (it, 1));
+    for (work, seconds) in (small.into_iter()).chain([(Payloads(48 << 20), 2), (Checkpoint, 8)]) {
         let mut world = World::warm(0, work);
         world.disk_times[0] = Duration::MAX;
-        let limit = STALLED_DISK * work.queue_and_weight().1;
+        let limit = Duration::from_secs(seconds);
         assert_eq!(world.run(limit - millis(100)), [Healthy; 3], "{work:?}");
         assert_eq!(world.run(millis(400)), [Stalled, Healthy, Healthy]);
         assert!(world.nodes[0].yields_to(world.now, NodeId(1)));
@@ -151,6 +152,16 @@ fn every_kind_of_disk_work_can_stall_a_node() {
         assert_eq!(world.run(millis(300))[0], Recovering);
         assert_eq!(world.run(HOLD_DOWN_MIN), [Healthy; 3]);
     }
+}
+
+#[test]
+fn an_outlier_probes_all_its_peers() {
+    let peers = Vec::from_iter((10..20).map(|it| (NodeId(it), Duration::MAX)));
+    let mut world = World::warm(0, DiskWork::Log);
+    world.disk_times[0] = millis(300);
+    assert_eq!(world.run(millis(3000)), [Slow, Healthy, Healthy]);
+    let probed = [0, 1].map(|it| world.nodes[it].begin_probes(world.now, &peers).len());
+    assert_eq!(probed, [10, 4]);
 }
 
 #[test]

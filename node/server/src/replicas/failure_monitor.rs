@@ -147,7 +147,7 @@ impl<R: Runtime> FailureMonitor<R> {
         if now >= self.transfers_due {
             self.transfers_due = now + PEERS_LIFE.max(self.groups.scan_interval());
             self.transfer_to(|detector, now, node| {
-                (detector.peer(now, node)).is_some_and(|it| it.fitness == Fitness::Healthy)
+                (detector.peer(now, node)).is_some_and(|it| it.fitness < Fitness::Slow)
             });
         }
     }

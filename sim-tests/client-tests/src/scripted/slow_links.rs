@@ -189,9 +189,9 @@ fn a_write_to_a_leader_that_ignores_probes_waits_for_no_timeout() {
         panic!("not created");
     };
     net.pass(2 * SECOND);
+    let carried = net.network.bottleneck.carried;
     copy(&mut net, (attr.ino, handle), 1);
     let call = start_sync(&mut net, attr.ino);
-    let carried = net.network.bottleneck.carried;
     assert!(net.run_until(SECOND, |it| it.network.bottleneck.carried > carried));
     net.pass(SECOND / 20);
     net.move_leaders(|_, _| NodeId(3));
