@@ -77,6 +77,8 @@ pub struct Detector {
     clock: RunningClock,
     disks: Disks,
     timers: Gauge,
+    /// The lateness of the last two timers.
+    last_timers: [Duration; 2],
     links: PeerLinks,
     /// The last verdict that found no [bad link](Self::bad_links).
     links_good_at: Instant,
@@ -125,6 +127,13 @@ impl Detector {
     /// Records how late a timer has fired.
     pub fn timer_fired(&mut self, now: Instant, lateness: Duration) {
         self.timers.record(self.clock.at(now), lateness);
+        self.last_timers = [lateness, self.last_timers[0]];
+    }
+
+    /// Whether the last timer was late.
+    #[must_use]
+    pub fn was_timer_late(&self) -> bool {
+        self.last_timers[0] >= RETRANSMISSION
     }
 
     /// Records whether its uplink is slow and full. All links then queue, and a loss would leave that uplink idle.
@@ -280,6 +289,9 @@ impl Detector {
         }
         let awaits_peers =
             self.condition.fitness < Fitness::Slow && self.links.has_new_latency(now);
+        // A starved process runs in bursts, and needs several more to transfer its leaderships. It cannot await a third.
+        let in_a_row = self.last_timers.into_iter().min();
+        let in_a_row = in_a_row.filter(|it| *it >= RETRANSMISSION);
         let meters = [
             (Resource::Disk, self.disks.delays().ongoing(now, DISK_LATE)),
             (
@@ -288,7 +300,7 @@ impl Detector {
             ),
             (
                 Resource::Processor,
-                self.timers.ongoing(now, RETRANSMISSION),
+                self.timers.ongoing(now, RETRANSMISSION).or(in_a_row),
             ),
         ];
         meters.into_iter().find_map(|(resource, delay)| {

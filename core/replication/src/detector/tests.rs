@@ -155,6 +155,17 @@ fn every_kind_of_disk_work_can_stall_a_node() {
 }
 
 #[test]
+fn two_late_timers_in_a_row_make_an_outlier() {
+    for (lateness, fitness) in [([0, 400, 400], Slow), ([400, 0, 400], Healthy)] {
+        let mut world = World::warm(0, DiskWork::Log);
+        for lateness in lateness.map(millis) {
+            world.nodes[0].timer_fired(world.now, lateness);
+        }
+        assert_eq!(world.nodes[0].judge(world.now, false).fitness, fitness);
+    }
+}
+
+#[test]
 fn an_outlier_probes_all_its_peers() {
     let peers = Vec::from_iter((10..20).map(|it| (NodeId(it), Duration::MAX)));
     let mut world = World::warm(0, DiskWork::Log);

@@ -26,10 +26,13 @@ const ALIGNMENT: Duration = Duration::from_millis(64);
 pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
     let (runtime, lull) = (context.runtime(), &context.replica_context().lull);
     while !context.is_stopped() {
-        let latest = runtime.now().mono + RAFT_HEARTBEAT + ALIGNMENT;
-        runtime.rest(RAFT_HEARTBEAT).await;
+        // After a late timer, a rest would hide a part of the next delay.
+        if !context.detector().with(|it, _| it.was_timer_late()) {
+            let latest = runtime.now().mono + RAFT_HEARTBEAT + ALIGNMENT;
+            runtime.rest(RAFT_HEARTBEAT).await;
+            (context.detector()).with(|it, now| it.timer_fired(now, now.since(latest)));
+        }
         let woke = runtime.now().mono;
-        (context.detector()).with(|it, now| it.timer_fired(now, woke.since(latest)));
         let is_loaded = lull.can_shed_load() || !lull.wakeups().is_empty();
         if is_loaded || context.detector().with(Detector::is_active) {
             runtime.sleep(PROBE).await;
