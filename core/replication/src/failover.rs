@@ -2,7 +2,7 @@
 //!
 //! A closed connection and a failed redial suggest an exit, but a firewall looks the same. So they only shorten the leader
 //! lease of the follower that saw them, to [`EXITED_LEADER_LEASE`]. The election is an ordinary one, with pre-vote, and
-//! succeeds early only if a quorum has seen the same.
+//! succeeds early only if a quorum has seen the same. A node that the failure detector finds unresponsive is treated likewise.
 //!
 //! The driver starts with [`Input::Tick`], performs each [`Action`], and returns its result as the next input. A leader whose
 //! transfer is overdue serves nothing, and counts as exited. Its lease ends at once, so the driver starts with [`Input::Waived`].

@@ -1,4 +1,5 @@
-//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited, or its transfer is overdue (P2).
+//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited or become unresponsive, or its
+//! transfer is overdue (P2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +7,11 @@ use std::time::Duration;
 use futures::future::select;
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_net::links::Links;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{NodeIdentity, RaftCall, VoteAsk};
 use polyfs_replication::failover::{Action, Failover, Input};
-use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::ids::{NodeId, ReplicaId};
 
 use super::consensus::Raft;
 use super::raft_state::read_state;
@@ -19,15 +19,24 @@ use super::replica::Replica;
 use super::types::{Vote, plain_vote};
 
 /// The connection to `peer` has closed. If `replica` follows a leader there, replaces that leader if it has exited.
-pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, links: &Links<R>, peer: NodeIdentity) {
+pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, peer: NodeIdentity) {
+    suspect(replica, peer.node, Cause::Exit(peer));
+}
+
+/// The failure detector finds `node` unresponsive. If `replica` follows a leader there, replaces that leader if it stays so.
+pub fn on_unresponsive<R: Runtime>(replica: &Replica<R>, node: NodeId) {
+    suspect(replica, node, Cause::Silence(node));
+}
+
+fn suspect<R: Runtime>(replica: &Replica<R>, node: NodeId, cause: Cause) {
     // Such a replica is parked once the coalesced heartbeats have stopped.
     if replica.is_quiet() && replica.is_paced() {
         return;
     }
     let vote = replica.metrics().borrow_watched().vote;
-    let leader = links.node_of(replica.group(), ReplicaId(vote.leader_id.voted_for));
-    if Failover::is_needed(plain_vote(vote), leader == Some(peer.node)) {
-        spawn(replica, Cause::Exit(peer), vote);
+    let leader = (replica.links).node_of(replica.group(), ReplicaId(vote.leader_id.voted_for));
+    if Failover::is_needed(plain_vote(vote), leader == Some(node)) {
+        spawn(replica, cause, vote);
     }
 }
 
@@ -74,6 +83,8 @@ fn awaits_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) -> bool {
 enum Cause {
     /// The connection to the leader's node has closed.
     Exit(NodeIdentity),
+    /// The leader's node is unresponsive.
+    Silence(NodeId),
     /// The leader's transfer is overdue after this time.
     Transfer(Duration),
 }
@@ -121,6 +132,8 @@ async fn drive<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) -> Op
             Action::Probe => Input::Probed {
                 seems_exited: match cause {
                     Cause::Exit(peer) => replica.links.seems_exited(peer),
+                    Cause::Silence(node) => (replica.state().log.detector())
+                        .with(|it, now| it.unresponsive_peers(now).contains(&node)),
                     Cause::Transfer(_) => true,
                 },
             },

@@ -502,7 +502,7 @@ impl<R: Runtime> Incoming for Server<R> {
             && !self.node.is_stopped()
         {
             for group in self.node.groups() {
-                failover::on_disconnect(group.replica(), self.node.links(), peer);
+                failover::on_disconnect(group.replica(), peer);
             }
         }
     }

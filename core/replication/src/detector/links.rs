@@ -33,6 +33,8 @@ struct Peer {
     answered: (Instant, u32),
     /// The waits beyond two round trips. They count at their start, so one hiccup of all links counts once.
     delays: Gauge,
+    /// Those of the probe in flight, and of the one before.
+    last_delays: [Duration; 2],
     report: Option<(Instant, PeerReport)>,
 }
 
@@ -46,11 +48,16 @@ impl Peer {
         self.baseline.map(|(_, least)| least[0].min(least[1]))
     }
 
+    fn is_near(&self) -> bool {
+        self.shortest() < Some(QUICK_PROBES / 2)
+    }
+
     /// Records the wait of a probe. Bulk data that has moved since it was `sent` shows a queue, which is no fault.
     fn record_probe(&mut self, now: Instant, sent: Instant, idle: Duration) {
         let wait = now.since(sent).min(idle);
         let usual = self.shortest().unwrap_or(wait) * 2;
-        self.delays.record(now - wait, wait.saturating_sub(usual));
+        self.last_delays[0] = wait.saturating_sub(usual);
+        self.delays.record(now - wait, self.last_delays[0]);
     }
 }
 
@@ -110,6 +117,7 @@ impl PeerLinks {
         }
         least[0] = least[0].min(round_trip);
         peer.record_probe(now, sent, idle * u32::from(!self.is_queueing));
+        peer.last_delays = [Duration::ZERO, peer.last_delays[0]];
         (peer.round_trip, peer.report) = (round_trip, Some((now, report)));
         let late = peer.answered.1.saturating_add(1) * u32::from(round_trip >= RETRANSMISSION);
         peer.answered = (now, late);
@@ -179,7 +187,7 @@ impl PeerLinks {
 
     /// Whether its links have just begun to be late, and are short enough for quick probes.
     pub(super) fn suspects_loss(&self, now: Instant) -> bool {
-        (self.measured(now)).all(|(_, it)| it.shortest() < Some(QUICK_PROBES / 2))
+        (self.measured(now)).all(|(_, it)| it.is_near())
             && self.merged(now).has_begun(now, RETRANSMISSION)
             && self.ongoing(now).is_none()
     }
@@ -201,6 +209,16 @@ impl PeerLinks {
             let ends = own.max(peer.report(now)?.response);
             (ends <= delay / OUTLIER_RATIO).then_some((*node, delay))
         })
+    }
+
+    /// The near peers whose last probe was late, and whose next one is too, although the node's `own` responses are not.
+    pub(super) fn unresponsive(&self, now: Instant, own: Duration) -> impl Iterator<Item = NodeId> {
+        let late = RETRANSMISSION.max(own * OUTLIER_RATIO);
+        let is_late = move |peer: &Peer| peer.last_delays.iter().all(|it| *it >= late);
+        let peers = self
+            .measured(now)
+            .filter(move |(_, it)| it.is_near() && is_late(it));
+        peers.map(|(node, _)| *node)
     }
 
     /// The repeated delay of its best link, if that is late.

@@ -166,6 +166,23 @@ fn two_late_timers_in_a_row_make_an_outlier() {
 }
 
 #[test]
+fn a_peer_is_unresponsive_from_its_second_late_probe_unless_all_are() {
+    for late in [&[1][..], &[1, 2]] {
+        let mut world = World::warm(0, DiskWork::Log);
+        for peer in late {
+            world.set_link((0, *peer), 0, millis(900));
+        }
+        let mut after = |span| {
+            world.run(millis(span));
+            world.nodes[0].unresponsive_peers(world.now)
+        };
+        assert_eq!(after(1100), []);
+        let expected = Vec::from_iter((late.len() == 1).then_some(NodeId(1)));
+        assert_eq!(after(700), expected);
+    }
+}
+
+#[test]
 fn an_outlier_probes_all_its_peers() {
     let peers = Vec::from_iter((10..20).map(|it| (NodeId(it), Duration::MAX)));
     let mut world = World::warm(0, DiskWork::Log);

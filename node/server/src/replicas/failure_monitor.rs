@@ -8,6 +8,7 @@ use polyfs_collections::{CompactSort as _, SortedSet};
 use polyfs_net::conn::Conn;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
+use polyfs_raft::failover;
 use polyfs_raft::replica::Replica;
 use polyfs_replication::detector::{Detector, QUICK_PROBES};
 use polyfs_schema::condition::{Condition, Fitness};
@@ -38,6 +39,8 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     silence_due: Option<Instant>,
     /// When a node that responds late next transfers its leaderships.
     transfers_due: Instant,
+    /// The peers whose leaders it is trying to replace.
+    unresponsive: Vec<NodeId>,
 }
 
 impl<R: Runtime> FailureMonitor<R> {
@@ -53,6 +56,7 @@ impl<R: Runtime> FailureMonitor<R> {
             peers: Default::default(),
             silence_due: None,
             transfers_due: Instant::default(),
+            unresponsive: Vec::new(),
         }
     }
 
@@ -73,6 +77,7 @@ impl<R: Runtime> FailureMonitor<R> {
                 for node in detector.with(Detector::bad_links) {
                     self.context.links().report_late(node);
                 }
+                self.replace_unresponsive_leaders();
             }
             let condition = detector.with(|it, now| it.judge(now, is_crowded));
             if condition.fitness != last {
@@ -139,6 +144,16 @@ impl<R: Runtime> FailureMonitor<R> {
             (context.detector()).with(|it, now| it.probe_ended(now, (node, idle), report));
         };
         conn.ask(call, vec![], Box::new(answer));
+    }
+
+    fn replace_unresponsive_leaders(&mut self) {
+        let nodes = self.context.detector().with(Detector::unresponsive_peers);
+        for node in nodes.iter().filter(|it| !self.unresponsive.contains(it)) {
+            for group in self.groups.awake_and([]) {
+                failover::on_unresponsive(group.replica(), *node);
+            }
+        }
+        self.unresponsive = nodes;
     }
 
     /// The master's directives would be as late as its other messages.
