@@ -324,8 +324,8 @@ impl Detector {
         bad.map(|(node, _)| node).collect()
     }
 
-    /// The peers that alone have fallen silent for the second time in a row. A starved process can stay too busy to transfer
-    /// its leaderships for seconds, and still send a heartbeat in each of its bursts.
+    /// The peers that alone keep failing to answer probes in time. A starved process can stay too busy to transfer its
+    /// leaderships for seconds, and still send a heartbeat in each of its bursts.
     pub fn unresponsive_peers(&mut self, now: Instant) -> Vec<NodeId> {
         let now = self.clock.at(now);
         (self.links.unresponsive(now, self.longest_response(now))).collect()

@@ -9,6 +9,7 @@ use core::time::Duration;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::condition::PeerReport;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_schema::time::Instant;
 
 use super::gauge::Gauge;
@@ -211,10 +212,13 @@ impl PeerLinks {
         })
     }
 
-    /// The near peers whose last probe was late, and whose next one is too, although the node's `own` responses are not.
+    /// The near peers whose probe is late for the second time in a row, or very late, although the node's `own` responses are not.
     pub(super) fn unresponsive(&self, now: Instant, own: Duration) -> impl Iterator<Item = NodeId> {
         let late = RETRANSMISSION.max(own * OUTLIER_RATIO);
-        let is_late = move |peer: &Peer| peer.last_delays.iter().all(|it| *it >= late);
+        let is_late = move |peer: &Peer| {
+            let [current, previous] = peer.last_delays;
+            current >= late && (previous >= late || current >= RAFT_ELECTION_MIN)
+        };
         let peers = self
             .measured(now)
             .filter(move |(_, it)| it.is_near() && is_late(it));

@@ -166,19 +166,23 @@ fn two_late_timers_in_a_row_make_an_outlier() {
 }
 
 #[test]
-fn a_peer_is_unresponsive_from_its_second_late_probe_unless_all_are() {
-    for late in [&[1][..], &[1, 2]] {
+fn a_peer_is_unresponsive_after_two_late_probes_or_a_very_late_one_unless_all_are() {
+    for (late, round_trip) in [
+        (&[1][..], 700),
+        (&[1], 2000),
+        (&[1, 2], 700),
+        (&[1, 2], 2000),
+    ] {
         let mut world = World::warm(0, DiskWork::Log);
         for peer in late {
-            world.set_link((0, *peer), 0, millis(900));
+            world.set_link((0, *peer), 0, millis(round_trip));
         }
-        let mut after = |span| {
-            world.run(millis(span));
-            world.nodes[0].unresponsive_peers(world.now)
-        };
-        assert_eq!(after(1100), []);
-        let expected = Vec::from_iter((late.len() == 1).then_some(NodeId(1)));
-        assert_eq!(after(700), expected);
+        let first = (1..=150).find(|_| {
+            world.run(STEP);
+            world.nodes[0].unresponsive_peers(world.now) == [NodeId(1)]
+        });
+        assert_eq!(first.is_some(), late.len() == 1, "{late:?}, {round_trip}");
+        assert!(first.is_none_or(|steps| STEP * steps >= millis(800)));
     }
 }
 
