@@ -182,13 +182,20 @@ impl Detector {
     }
 
     /// The peers to probe now. Each needs a [`Self::probe_ended`]. `peers` are the connected ones in their order of preference,
-    /// each with the time for which its link has moved no bulk data.
-    pub fn begin_probes(&mut self, now: Instant, peers: &[(NodeId, Duration)]) -> Vec<NodeId> {
+    /// each with the time for which its link has moved no bulk data. The `leaders` among them are always probed, since they
+    /// may become [unresponsive](Self::unresponsive_peers).
+    pub fn begin_probes(
+        &mut self,
+        now: Instant,
+        peers: &[(NodeId, Duration)],
+        leaders: &[NodeId],
+    ) -> Vec<NodeId> {
         let now = self.clock.at(now);
         // An outlier's every group needs a voter that is known to be faster, and its every leader must know to avoid it.
         let needs_all =
             self.disks.wait(now) >= STALLED_DISK / 2 || self.condition.fitness >= Fitness::Slow;
-        self.links.begin_probes(now, peers, needs_all)
+        self.links
+            .begin_probes(now, peers, |it| needs_all || leaders.contains(it))
     }
 
     /// Records the response to a probe, or its failure. `peer` is as in [`Self::begin_probes`].

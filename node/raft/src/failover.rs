@@ -34,10 +34,22 @@ fn suspect<R: Runtime>(replica: &Replica<R>, node: NodeId, cause: Cause) {
         return;
     }
     let vote = replica.metrics().borrow_watched().vote;
-    let leader = (replica.links).node_of(replica.group(), ReplicaId(vote.leader_id.voted_for));
-    if Failover::is_needed(plain_vote(vote), leader == Some(node)) {
+    if Failover::is_needed(
+        plain_vote(vote),
+        candidate_node(replica, vote) == Some(node),
+    ) {
         spawn(replica, cause, vote);
     }
+}
+
+/// The node of the replica that has this one's vote.
+pub fn leader_node<R: Runtime>(replica: &Replica<R>) -> Option<NodeId> {
+    let vote = replica.metrics().borrow_watched().vote;
+    candidate_node(replica, vote)
+}
+
+fn candidate_node<R: Runtime>(replica: &Replica<R>, vote: Vote) -> Option<NodeId> {
+    (replica.links).node_of(replica.group(), ReplicaId(vote.leader_id.voted_for))
 }
 
 /// Takes the news of a transfer from a call that `replica` is about to answer. A pre-vote that bears it becomes an ordinary one.

@@ -77,7 +77,7 @@ impl PeerLinks {
         &mut self,
         now: Instant,
         peers: &[(NodeId, Duration)],
-        all: bool,
+        is_needed: impl Fn(&NodeId) -> bool,
     ) -> Vec<NodeId> {
         self.peers.retain(|node, peer| {
             peer.is_measured = false;
@@ -85,9 +85,9 @@ impl PeerLinks {
             let is_connected = peers.iter().any(|(it, _)| it == node);
             peer.probe_sent.is_some() || peer.report.is_some_and(is_recent) || is_connected
         });
-        let count = if all { peers.len() } else { MEASURED_MAX };
         let mut due = Vec::new();
-        for (rank, (node, idle)) in peers.iter().take(count).enumerate() {
+        let ranked = peers.iter().enumerate();
+        for (rank, (node, idle)) in ranked.filter(|(n, it)| *n < MEASURED_MAX || is_needed(&it.0)) {
             let peer = self.peers.entry(*node).or_default();
             peer.is_measured = rank < MEASURED_MAX;
             if let Some(sent) = peer.probe_sent {
@@ -146,14 +146,17 @@ impl PeerLinks {
 
     /// The recent reports of the peers that share a group with this node.
     pub(super) fn reports(&self, now: Instant) -> impl Iterator<Item = &PeerReport> {
-        let probed = self.peers.values().filter(|it| it.baseline.is_some());
-        probed.filter_map(move |peer| peer.report(now))
+        self.probed(now).filter_map(move |(_, it)| it.report(now))
     }
 
-    /// The measured links to peers that respond.
+    /// The peers that respond.
+    fn probed(&self, now: Instant) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        (self.peers.iter()).filter(move |(_, it)| it.baseline.is_some() && it.report(now).is_some())
+    }
+
+    /// Those of them whose links count for this node's verdict.
     fn measured(&self, now: Instant) -> impl Iterator<Item = (&NodeId, &Peer)> {
-        let probed = self.peers.iter().filter(|(_, it)| it.baseline.is_some());
-        probed.filter(move |(_, it)| it.is_measured && it.report(now).is_some())
+        self.probed(now).filter(|(_, it)| it.is_measured)
     }
 
     /// The longest recent round trip of its best link. It counts as long unless a link has just been measured.
@@ -220,7 +223,7 @@ impl PeerLinks {
             current >= late && (previous >= late || current >= RAFT_ELECTION_MIN)
         };
         let peers = self
-            .measured(now)
+            .probed(now)
             .filter(move |(_, it)| it.is_near() && is_late(it));
         peers.map(|(node, _)| *node)
     }

@@ -117,7 +117,7 @@ impl World {
         let (now, detector) = (self.now, &mut self.nodes[node]);
         detector.timer_fired(now, self.timer_lateness[node]);
         let others = [1, 2].map(|offset| (NodeId((node as u64 + offset) % 3), self.idle[node]));
-        for peer in detector.begin_probes(now, &others) {
+        for peer in detector.begin_probes(now, &others, &[]) {
             let peer = usize::try_from(peer.0).unwrap();
             let (percent, mut delay) = self.links[node][peer];
             delay += self.timer_lateness[node] + self.timer_lateness[peer];
@@ -187,12 +187,30 @@ fn a_peer_is_unresponsive_after_two_late_probes_or_a_very_late_one_unless_all_ar
 }
 
 #[test]
+fn a_follower_finds_its_leader_unresponsive_among_any_number_of_peers() {
+    let peers = Vec::from_iter((1..20).map(|it| (NodeId(it), Duration::MAX)));
+    let (leader, mut now) = (NodeId(12), Instant(0));
+    let mut follower = Detector::new(now);
+    for (is_starved, expected) in [(false, &[][..]), (true, &[leader])] {
+        for _ in 0..5 {
+            now = now + millis(250);
+            for peer in follower.begin_probes(now, &peers, &[leader]) {
+                if !(is_starved && peer == leader) {
+                    follower.probe_ended(now, (peer, Duration::MAX), Some(PeerReport::default()));
+                }
+            }
+        }
+        assert_eq!(follower.unresponsive_peers(now), expected);
+    }
+}
+
+#[test]
 fn an_outlier_probes_all_its_peers() {
     let peers = Vec::from_iter((10..20).map(|it| (NodeId(it), Duration::MAX)));
     let mut world = World::warm(0, DiskWork::Log);
     world.disk_times[0] = millis(300);
     assert_eq!(world.run(millis(3000)), [Slow, Healthy, Healthy]);
-    let probed = [0, 1].map(|it| world.nodes[it].begin_probes(world.now, &peers).len());
+    let probed = [0, 1].map(|it| world.nodes[it].begin_probes(world.now, &peers, &[]).len());
     assert_eq!(probed, [10, 4]);
 }
 

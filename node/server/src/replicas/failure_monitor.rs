@@ -35,6 +35,8 @@ pub(crate) struct FailureMonitor<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     /// The nodes with a voter of an awake group, in ring order from this one, and when that list expires.
     peers: (Vec<NodeId>, Instant),
+    /// Those of them that lead such a group.
+    leaders: Vec<NodeId>,
     /// While it is stalled: when it next decides which groups to fall silent in.
     silence_due: Option<Instant>,
     /// When a node that responds late next transfers its leaderships.
@@ -54,6 +56,7 @@ impl<R: Runtime> FailureMonitor<R> {
             groups: Arc::clone(groups),
             master_client: Arc::clone(master_client),
             peers: Default::default(),
+            leaders: Vec::new(),
             silence_due: None,
             transfers_due: Instant::default(),
             unresponsive: Vec::new(),
@@ -69,10 +72,10 @@ impl<R: Runtime> FailureMonitor<R> {
                 true => self.context.runtime().sleep(QUICK_PROBES).await,
                 false => self.context.runtime().rest(RAFT_HEARTBEAT).await,
             }
-            if detector.with(Detector::is_active) {
-                self.send_probes();
-            }
             let is_crowded = self.context.replica_context().lull.can_shed_load();
+            if detector.with(Detector::is_active) {
+                self.send_probes(is_crowded);
+            }
             if !is_crowded {
                 for node in detector.with(Detector::bad_links) {
                     self.context.links().report_late(node);
@@ -99,7 +102,7 @@ impl<R: Runtime> FailureMonitor<R> {
         others.filter_map(move |voter| self.context.links().node_of(group, voter))
     }
 
-    fn send_probes(&mut self) {
+    fn send_probes(&mut self, is_crowded: bool) {
         let (now, me) = (self.context.runtime().now().mono, self.context.identity());
         if now >= self.peers.1 {
             let groups = self.groups.awake_and([]);
@@ -107,6 +110,11 @@ impl<R: Runtime> FailureMonitor<R> {
             let mut peers = Vec::from_iter(SortedSet::from_iter(voters));
             peers.compact_sort_by_key(|node| node.0.wrapping_sub(me.node.0));
             self.peers = (peers, now + PEERS_LIFE);
+            // A crowded node replaces no leader, and could have hundreds to probe.
+            let followed = groups.iter().filter(|_| !is_crowded);
+            self.leaders = followed
+                .filter_map(|it| failover::leader_node(it.replica()))
+                .collect();
         }
         let (links, detector) = (self.context.links(), self.context.detector());
         note_uplink(&self.context);
@@ -119,7 +127,7 @@ impl<R: Runtime> FailureMonitor<R> {
             peers.push((node, conn.idle_time()));
             conns.push(conn);
         }
-        let due = detector.with(|it, now| it.begin_probes(now, &peers));
+        let due = detector.with(|it, now| it.begin_probes(now, &peers, &self.leaders));
         for ((node, _), conn) in peers.into_iter().zip(conns) {
             if due.contains(&node) {
                 self.probe(node, &conn);
