@@ -37,22 +37,27 @@ pub(crate) fn platform(workspace: &Workspace) -> Result<Platform> {
     Ok(Platform::Arm64 { sysroot })
 }
 
+/// Fails unless Rust can build for arm64.
+pub(crate) fn check_target(workspace: &Workspace) -> Result<()> {
+    let mut rustc = process::command("rustc");
+    rustc.args(["--print", "target-libdir", "--target", TARGET]);
+    let libraries = process::check("rustc", rustc.current_dir(&workspace.root), LIMIT)?;
+    ensure!(
+        Path::new(libraries.trim()).is_dir(),
+        "Rust has no standard library for {TARGET}; run `rustup target add {TARGET}`"
+    );
+    Ok(())
+}
+
 /// Cross-compiles the binary, and returns its path.
 pub(crate) fn build(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
+    check_target(workspace)?;
     install::debian(&["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"])?;
     let mut command = workspace.cargo(&["build", "--locked", "--package=polyfs-cli"]);
     command.args(["--profile", profile, "--target", TARGET]);
     command.env(
         "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER",
         "aarch64-linux-gnu-gcc",
-    );
-    let mut rustc = process::command(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-    rustc.args(["--print", "target-libdir", "--target", TARGET]);
-    let libraries = process::check("rustc", rustc.current_dir(&workspace.root), LIMIT)?;
-    ensure!(
-        Path::new(libraries.trim()).is_dir(),
-        "Rust has no standard library for {TARGET}; run `rustup target add {TARGET}`, or install Debian's rustc-web and \
-         libstd-rust-web-dev:arm64 and set RUSTC=/usr/bin/rustc"
     );
     let finished = process::run(&mut command, LIMIT, Echo::Show)?;
     ensure!(finished.success(), "the build for {TARGET} failed");

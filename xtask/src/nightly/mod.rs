@@ -17,6 +17,7 @@ mod suite;
 mod systemd_hosts;
 #[cfg(test)]
 mod tests;
+mod xfstests;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Instant;
@@ -74,6 +75,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for part in arguments.selected_parts() {
         let (definition, name) = (part.definition(), part.name());
         println!("--- {name}");
+        if arguments.parts.is_empty()
+            && !arguments.all
+            && let Err(error) = part.check_prerequisites(setup)
+        {
+            reports.push((name, Report::skipped(&error)));
+            continue;
+        }
         let extent = match arguments.all {
             true => Extent::All,
             false => Extent::Sample(definition.share),

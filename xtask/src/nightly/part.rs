@@ -8,7 +8,9 @@ use polyfs_processes::metadata::Metadata::{Deferred, Replicated};
 
 use super::setup::Setup;
 use super::suite::{Outcome, Suite};
-use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak, systemd_hosts};
+use super::{
+    acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak, systemd_hosts, xfstests,
+};
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
@@ -47,6 +49,8 @@ pub(super) enum Part {
     Soak,
     /// 30 minutes of every kind of file access through three mounts
     Exerciser,
+    /// The quick generic tests of xfstests
+    Xfstests,
     /// The mount tests and the exerciser on Debian's newest Linux, 6.12, 6.1 and 5.10, under QEMU
     Kernels,
     /// The arm64 build under QEMU: the format fixtures, a mixed cluster, and the mount tests with 16 KiB pages
@@ -91,6 +95,15 @@ impl Part {
         value.get_name().to_owned()
     }
 
+    /// Fails if the part needs something that cannot be installed from a package registry.
+    pub(super) fn check_prerequisites(self, setup: Setup<'_>) -> Result<()> {
+        match self {
+            Self::Xfstests => xfstests::installed_tests().map(drop),
+            Self::Arm64 => arm64::check_target(setup.workspace),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn definition(self) -> Definition {
         match self {
             Self::Tests => minutes(6, ignored_tests::long),
@@ -109,6 +122,7 @@ impl Part {
             Self::Jepsen => minutes(6, |it| fault_matrix::open(it, Replicated)),
             Self::Soak => minutes(0, soak::open),
             Self::Exerciser => minutes(2, |it| Ok(exerciser::open(it))),
+            Self::Xfstests => minutes(3, xfstests::open),
             Self::Kernels => minutes(0, debian_kernels),
             Self::Arm64 => minutes(0, emulated_arm64),
             Self::Upgrade => minutes(1, acceptance::upgrade),

@@ -42,6 +42,13 @@ impl Report {
         }
     }
 
+    pub(super) fn skipped(reason: &anyhow::Error) -> Self {
+        Self {
+            omissions: vec![format!("as a whole: {reason:#}")],
+            ..Self::default()
+        }
+    }
+
     /// Prints a failure at once, with its whole cause.
     pub(super) fn add(&mut self, item: &str, outcome: Outcome, replay: &dyn Fn(&str) -> String) {
         match outcome {
