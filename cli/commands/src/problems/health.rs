@@ -265,7 +265,7 @@ fn placement(facts: &Facts, reason: &HealthReason) -> Explanation {
         DiskSlow { millis, node, .. } => (format!("disk operations take {millis} ms on node {}, much longer than on its peers", name(node)), drain("Look for other users of that disk. ", *node)),
         NetworkSlow { millis, node, .. } => (format!("messages are up to {millis} ms late on the links of node {}", name(node)), check_link),
         LinkSlow { millis, peer, node, .. } => (format!("messages are up to {millis} ms late between node {} and node {}", name(peer), name(node)), check_link),
-        ProcessorSlow { millis, node, .. } => (format!("timers fire {millis} ms late on node {}", name(node)), fixed("Look for busy processes and swapping on that machine, and for a CPU limit on the node.", "vmstat 1 5")),
+        ProcessorSlow { millis, node, .. } => (format!("node {} is short of CPU time, and runs {millis} ms late", name(node)), fixed("Look for busy processes and swapping on that machine, and for a CPU limit on the node.", "vmstat 1 5")),
         SmallDisk { node, mebibytes, others, .. } => (format!("node {} has a capacity of only {}, which limits the space of the cluster; the other disks could hold {}", name(node), bytes(mebibytes.saturating_mul(1 << 20)), bytes(others.saturating_mul(1 << 20))), Remedy::MakeWitness),
         OftenAway { nodes } => (format!("new replicas avoid {}, after frequent absences in the last week", names(nodes)), fixed("Keep those machines running. To see the absences:", "polyfs events")),
         OldMounts { .. } => (reason.to_string(), Remedy::UpgradeMounts),

@@ -108,7 +108,7 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
         if node.is_up {
             return Code::NodeNotDialable.error(
                 format!("{text} from {}, but the master had a recent heartbeat", facts.observer_name()),
-                ("Unless it has just stopped, correct its advertised address or open its port in the firewall. Test with:", port_test(node).as_str()),
+                ("Unless it has just stopped or is short of CPU time, correct its advertised address or open its port in the firewall. Test with:", port_test(node).as_str()),
             );
         }
         let mut lines = status.nodes.iter();
