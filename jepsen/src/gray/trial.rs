@@ -220,7 +220,8 @@ impl<'a> Trial<'a> {
                 let at = at.saturating_sub(self.baseline.end);
                 format!("{worker:?} failed after {at:.1?}: {failure:?}")
             }));
-        self.violations.extend(self.record.untrue_reports());
+        self.violations
+            .extend(self.record.untrue_reports(Duration::ZERO));
         self.load.stop()?;
         let end = self
             .cluster

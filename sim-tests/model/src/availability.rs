@@ -266,8 +266,9 @@ impl Record {
     /// The first status that was `ok` although a call was stuck, and the first that was not `unavailable` although no
     /// mount could read. Each condition must have held from [`STUCK`] before the command until its end. A cluster that has
     /// just recovered is rightly only `degraded` until its mounts have reconnected, so reads count for [`PAUSE_MAX`] longer.
+    /// If no link to the master works well, the mounts' reports of an outage may take `report_delay` more.
     #[must_use]
-    pub fn untrue_reports(&self) -> Vec<String> {
+    pub fn untrue_reports(&self, report_delay: Duration) -> Vec<String> {
         let Entries { calls, reports, .. } = &*self.entries();
         let load_began = calls.first().map_or(Duration::MAX, |it| it.began);
         let windows = reports.iter().filter_map(|(span, verdict)| {
@@ -287,6 +288,7 @@ impl Record {
         });
         let mut available = windows.filter(|it| it.2 != Verdict::Unavailable);
         let unreadable = available.find_map(|(from, to, verdict)| {
+            let from = from.checked_sub(report_delay)?;
             let end = to + PAUSE_MAX * u32::from(verdict == Verdict::Degraded);
             let mut reads = calls.iter().filter(|it| it.worker.kind == Kind::Read);
             (!reads.any(|it| it.is_ok && (from..end).contains(&it.ended))).then(|| {
@@ -318,7 +320,7 @@ fn a_status_is_untrue_only_if_calls_were_stuck_throughout() {
         };
         let record = Record::new(Duration::default);
         *record.entries() = entries;
-        record.untrue_reports().len()
+        record.untrue_reports(Duration::ZERO).len()
     };
     assert_eq!(untrue(Kind::Fsync, 20, Verdict::Ok), 1);
     assert_eq!(untrue(Kind::Fsync, 20, Verdict::Degraded), 0);

@@ -380,7 +380,11 @@ fn all_hosts_are_starved() {
 #[test]
 #[ignore = "a variant, for `cargo xtask nightly`"]
 fn all_links_lose_packets() {
-    fails_no_call(GrayFault::Lossy(Direction::Both), false);
+    each(Target::Everywhere, async |scenario: &Scenario| {
+        // Status learns of stuck reads from the mounts, and a connection retransmits for this long before it is replaced.
+        scenario.report_delay.set(6 * SECOND);
+        stay_slow(scenario, GrayFault::Lossy(Direction::Both), false).await;
+    });
 }
 
 #[test]

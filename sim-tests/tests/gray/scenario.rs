@@ -61,6 +61,8 @@ pub(super) struct Scenario {
     pub(super) began: Duration,
     /// The latest verdict that has made each node an outlier.
     pub(super) outliers: RefCell<BTreeMap<usize, Condition>>,
+    /// How long the fault can delay the reports of all mounts to the master.
+    pub(super) report_delay: Cell<Duration>,
     target: Target,
     mounts: Vec<(Process, Mount)>,
     /// The operator, and any further reader.
@@ -130,6 +132,7 @@ impl Scenario {
             peer: 0,
             began: Duration::ZERO,
             outliers: RefCell::default(),
+            report_delay: Cell::default(),
             target,
             mounts: Vec::new(),
             processes: vec![operator].into(),
@@ -309,7 +312,7 @@ impl Scenario {
         }
         println!("  status: {:.0?}", self.record.verdicts(self.began));
         let mut violations = self.violations.take();
-        violations.extend(self.record.untrue_reports());
+        violations.extend(self.record.untrue_reports(self.report_delay.get()));
         violations.extend(self.bed.broken_invariants());
         violations
     }
