@@ -245,7 +245,9 @@ impl Remedy {
                 START_NODE,
             ),
             Self::StartNode(more) => (
-                &format!("Start it on its machine, or restart it if it hangs, and open its port in the firewall.{more}"),
+                &format!(
+                    "Start it on its machine, or restart it if it hangs, and open its port in the firewall.{more}"
+                ),
                 START_NODE,
             ),
             Self::StartWaypoint(address) => (

@@ -2,7 +2,8 @@
 //!
 //! A closed connection and a failed redial suggest an exit, but a firewall looks the same. So they only shorten the leader
 //! lease of the follower that saw them, to [`EXITED_LEADER_LEASE`]. The election is an ordinary one, with pre-vote, and
-//! succeeds early only if a quorum has seen the same. A node that the failure detector finds unresponsive is treated likewise.
+//! succeeds early only if a quorum has seen the same. A node that the failure detector finds unresponsive is treated likewise,
+//! and so is a leader that a [refused candidate](Failover::after_refusing) is about to depose.
 //!
 //! The driver starts with [`Input::Tick`], performs each [`Action`], and returns its result as the next input. A leader whose
 //! transfer is overdue serves nothing, and counts as exited. Its lease ends at once, so the driver starts with [`Input::Waived`].
@@ -76,6 +77,8 @@ pub struct Failover {
     replica: ReplicaId,
     /// The vote for the suspected leader.
     vote: Vote,
+    /// That for a candidate which this replica has refused.
+    refused: Option<Vote>,
     closed: Instant,
     is_waived: bool,
 }
@@ -94,8 +97,19 @@ impl Failover {
             group,
             replica,
             vote,
+            refused: None,
             closed: now,
             is_waived: false,
+        }
+    }
+
+    /// The replica has refused its vote to a candidate of a later term. That term deposes the leader, and may get no other.
+    /// The replica can learn of it without taking part in its election, so that does not end the attempt.
+    #[must_use]
+    pub const fn after_refusing(self, candidate: Option<Vote>) -> Self {
+        Self {
+            refused: candidate,
+            ..self
         }
     }
 
@@ -123,10 +137,12 @@ impl Failover {
                     .map_or(Action::Stop, |rank| Action::Sleep(STAGGER * rank))
             }
             // After a change of vote, another pre-vote would restart an election that waits for a slow disk.
-            Input::Replica { vote, can_campaign } => match vote == self.vote && can_campaign {
-                true => Action::PreVote,
-                false => Action::Stop,
-            },
+            Input::Replica { vote, can_campaign } => {
+                match can_campaign && (vote == self.vote || Some(vote) == self.refused) {
+                    true => Action::PreVote,
+                    false => Action::Stop,
+                }
+            }
             Input::PreVoteSent { round_trip } => Action::Sleep(RETRY + round_trip * 3),
         }
     }
@@ -177,6 +193,26 @@ mod tests {
         assert_eq!([delay(0, 2), delay(0, 3)], [first, second]);
         assert_eq!([delay(1, 2), delay(1, 3)], [second, first]);
         assert_eq!(delay(0, 4), Action::Stop);
+    }
+
+    #[test]
+    fn only_the_term_of_a_refused_candidate_does_not_end_the_attempt() {
+        let candidate = |term, is_committed| Vote {
+            term,
+            candidate: ReplicaId(3),
+            is_committed,
+        };
+        let next = |refused, vote| {
+            let can_campaign = true;
+            (failover(0, 2).after_refusing(refused))
+                .handle_input(Instant(0), Input::Replica { vote, can_campaign })
+        };
+        let refused = candidate(8, false);
+        assert_eq!(next(Some(refused), refused), Action::PreVote);
+        assert_eq!(next(None, refused), Action::Stop);
+        for other in [candidate(8, true), candidate(9, false)] {
+            assert_eq!(next(Some(refused), other), Action::Stop);
+        }
     }
 
     #[test]

@@ -1,15 +1,16 @@
-//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited or become unresponsive, or its
-//! transfer is overdue (P2).
+//! Drives [`polyfs_replication::failover`]: an early election after a leader's process has exited or become unresponsive, its
+//! transfer is overdue, or a refused candidate deposes it (P2).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::select;
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::wire::{NodeIdentity, RaftCall, VoteAsk};
+use polyfs_net::wire::{NodeIdentity, RaftCall, RaftReply, Refused, Reply, VoteAsk};
 use polyfs_replication::failover::{Action, Failover, Input};
 use polyfs_schema::ids::{NodeId, ReplicaId};
 
@@ -52,8 +53,32 @@ fn candidate_node<R: Runtime>(replica: &Replica<R>, vote: Vote) -> Option<NodeId
     (replica.links).node_of(replica.group(), ReplicaId(vote.leader_id.voted_for))
 }
 
+/// Passes a call to [`Replica::answer`], and watches for signs that the leader needs a successor.
+pub(super) async fn answer<R: Runtime>(
+    replica: &Replica<R>,
+    call: RaftCall,
+    payload: Bytes,
+) -> Reply {
+    let call = watch_transfers(replica, call).await;
+    let candidate = match &call {
+        RaftCall::Vote(ask) => Some(ask.vote),
+        _ => None,
+    };
+    let reply = replica.answer(call, payload).await;
+    if let Some(candidate) = candidate
+        && let Reply::Refused(Refused::Led) | Reply::Raft(RaftReply::Vote { granted: false, .. }) =
+            reply
+    {
+        let vote = replica.metrics().borrow_watched().vote;
+        if follows(replica, vote) && vote.leader_id.term < candidate.leader_id.term {
+            spawn(replica, Cause::Refused(candidate), vote);
+        }
+    }
+    reply
+}
+
 /// Takes the news of a transfer from a call that `replica` is about to answer. A pre-vote that bears it becomes an ordinary one.
-pub(super) async fn watch_transfers<R: Runtime>(replica: &Replica<R>, call: RaftCall) -> RaftCall {
+async fn watch_transfers<R: Runtime>(replica: &Replica<R>, call: RaftCall) -> RaftCall {
     let is_admitted = || !replica.is_broken() && replica.fork_guard().admits_call(replica, &call);
     match call {
         RaftCall::Transfer { from, .. } if is_admitted() => on_transfer(replica, from),
@@ -85,10 +110,12 @@ async fn on_overdue_transfer<R: Runtime>(replica: &Replica<R>, term: u64) {
 
 /// Whether the replica still follows the leader of `vote`, and has not begun to replace it.
 fn awaits_transfer<R: Runtime>(replica: &Replica<R>, vote: Vote) -> bool {
+    follows(replica, vote) && !replica.leader_contact.is_abandoned(vote.leader_id.term)
+}
+
+fn follows<R: Runtime>(replica: &Replica<R>, vote: Vote) -> bool {
     let is_follower = vote.committed && vote.leader_id.voted_for != replica.id().0;
-    is_follower
-        && replica.metrics().borrow_watched().vote == vote
-        && !replica.leader_contact.is_abandoned(vote.leader_id.term)
+    is_follower && replica.metrics().borrow_watched().vote == vote
 }
 
 #[derive(Clone, Copy)]
@@ -99,6 +126,8 @@ enum Cause {
     Silence(NodeId),
     /// The leader's transfer is overdue after this time.
     Transfer(Duration),
+    /// The replica has refused this candidate. A lossy leader's late messages can renew a lease between pre-vote and vote.
+    Refused(Vote),
 }
 
 fn spawn<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) {
@@ -134,7 +163,12 @@ async fn drive<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) -> Op
             voters: voters(replica),
         };
     }
-    let mut failover = Failover::new(replica.group(), replica.id(), plain_vote(vote), now());
+    let refused = match cause {
+        Cause::Refused(candidate) => Some(plain_vote(candidate)),
+        _ => None,
+    };
+    let failover = Failover::new(replica.group(), replica.id(), plain_vote(vote), now());
+    let mut failover = failover.after_refusing(refused);
     loop {
         input = match failover.handle_input(now(), input) {
             Action::Sleep(pause) => {
@@ -147,6 +181,9 @@ async fn drive<R: Runtime>(replica: &Replica<R>, cause: Cause, vote: Vote) -> Op
                     Cause::Silence(node) => (replica.state().log.detector())
                         .with(|it, now| it.unresponsive_peers(now).contains(&node)),
                     Cause::Transfer(_) => true,
+                    Cause::Refused(candidate) => {
+                        [vote, candidate].contains(&replica.metrics().borrow_watched().vote)
+                    }
                 },
             },
             Action::WaiveLease

@@ -22,6 +22,8 @@ struct Known {
     contact: Option<Instant>,
     /// The latest term in which it has sent a message as leader.
     led: u64,
+    /// The latest term whose leader it has heard.
+    followed: u64,
     /// The latest term whose leadership it has transferred.
     transferred: Option<u64>,
     /// The latest term of another leader whose transfer is overdue.
@@ -40,6 +42,7 @@ impl LeaderContact {
             opened,
             contact: None,
             led: 0,
+            followed: 0,
             transferred: None,
             abandoned: None,
             candidacy: None,
@@ -57,7 +60,9 @@ impl LeaderContact {
     /// As [`Self::heard`], from the leader of `term`.
     pub(super) fn heard_from(&self, term: u64, now: Instant) {
         self.heard(now);
-        if let Some((waived, heard)) = &mut self.0.lock().waived
+        let mut known = self.0.lock();
+        known.followed = known.followed.max(term);
+        if let Some((waived, heard)) = &mut known.waived
             && *waived == term
         {
             *heard = Some(now);
@@ -126,12 +131,11 @@ impl LeaderContact {
         self.0.lock().abandoned == Some(term)
     }
 
-    /// Whether the process of the leader of `term` has seemed to exit.
-    pub(super) fn has_exited(&self, term: u64) -> bool {
-        self.0
-            .lock()
-            .waived
-            .is_some_and(|(waived, _)| waived >= term)
+    /// Whether the latest leader has seemed to exit, or serves nothing. Failed elections may have raised the term since.
+    pub(super) fn is_leader_gone(&self) -> bool {
+        let known = self.0.lock();
+        let gone = known.abandoned.max(known.waived.map(|(term, _)| term));
+        gone >= Some(known.followed.max(known.led))
     }
 
     /// Whether there was any contact after `since`.
@@ -225,12 +229,18 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_concerns_only_its_term() {
+    fn a_leader_is_gone_until_there_is_another() {
         let leader_contact = LeaderContact::new(at(0));
         leader_contact.heard_from(7, at(2));
-        assert!(!leader_contact.has_exited(7));
+        assert!(!leader_contact.is_leader_gone());
         assert!(leader_contact.waive_lease(7, at(3)));
-        assert!(leader_contact.has_exited(7) && !leader_contact.has_exited(8));
+        assert!(leader_contact.is_leader_gone());
+        leader_contact.heard_from(9, at(4));
+        assert!(!leader_contact.is_leader_gone());
+        leader_contact.abandon(9);
+        assert!(leader_contact.is_leader_gone());
+        leader_contact.sends(10, at(5));
+        assert!(!leader_contact.is_leader_gone());
     }
 
     /// A replica knows nothing of contacts before its start, so it must not claim that time.

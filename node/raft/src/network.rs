@@ -352,14 +352,13 @@ impl<R: Runtime> Network<R> {
         item
     }
 
-    /// Whether the leader of `term`, or the result of its election, may only be late.
-    fn expects_leader(&self, term: u64) -> bool {
+    /// Whether the leader, or the result of an election, may only be late.
+    fn expects_leader(&self) -> bool {
         let (now, allowance) = (
             self.log.runtime().now().mono,
             self.log.detector().allowance(),
         );
-        let is_gone =
-            self.leader_contact.has_exited(term) || self.leader_contact.is_abandoned(term);
+        let is_gone = self.leader_contact.is_leader_gone();
         let wait = allowance.leader_wait(self.round_trip(), is_gone);
         self.campaign_delay.awaits_round() || self.leader_contact.had_contact_since(now - wait)
     }
@@ -682,13 +681,12 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         if self.campaign_delay.is_yielding() || self.campaign_delay.lacks_permit() {
             return Err(unreachable_rpc("yielding to another candidate"));
         }
-        let term = request.vote.leader_id.term.saturating_sub(1);
-        if self.expects_leader(term) {
+        if self.expects_leader() {
             return Err(unreachable_rpc("the leader may only be late"));
         }
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;
-        if answer.vote_granted && self.expects_leader(term) {
+        if answer.vote_granted && self.expects_leader() {
             return Err(unreachable_rpc("the pre-vote is outdated"));
         }
         if answer.vote_granted

@@ -73,8 +73,7 @@ async fn last_entry<R: Runtime>(replica: &Replica<R>, term: u64, index: u64) -> 
 /// Responds to [`RaftCall::Receipt`], and passes any other call to [`Replica::answer`].
 pub async fn answer<R: Runtime>(replica: Replica<R>, call: RaftCall, payload: Bytes) -> Reply {
     let RaftCall::Receipt(entry) = call else {
-        let call = crate::failover::watch_transfers(&replica, call).await;
-        return replica.answer(call, payload).await;
+        return crate::failover::answer(&replica, call, payload).await;
     };
     match last_entry(&replica, term_of(entry), entry.index()).await {
         Some(_) => Reply::Raft(RaftReply::Receipt),

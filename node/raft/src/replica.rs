@@ -540,8 +540,7 @@ impl<R: Runtime> Replica<R> {
             return Reply::Refused(Refused::Led);
         }
         if let Some(vote) = call.confirms() {
-            self.leader_contact
-                .heard_from(vote.leader_id.term, self.runtime.now().mono);
+            self.note_leader(vote.leader_id.term);
             self.campaign_delay.end_rounds(vote.leader_id.term);
         }
         let raft = self.resumed_raft().await;
@@ -606,6 +605,15 @@ impl<R: Runtime> Replica<R> {
             return Reply::Refused(Refused::Stopping);
         }
         answered.map_or_else(Reply::Refused, Reply::Raft)
+    }
+
+    /// Raft rejects the messages of a deposed leader, so they renew no lease. They may trickle in for seconds, and must not
+    /// postpone an election.
+    fn note_leader(&self, term: u64) {
+        if term >= self.term() {
+            self.leader_contact
+                .heard_from(term, self.runtime.now().mono);
+        }
     }
 
     fn vote_request(&self, ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
@@ -686,7 +694,7 @@ impl<R: Runtime> Replica<R> {
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
             let (term, now) = (request.vote.leader_id.term, log.runtime().now().mono);
-            leader_contact.heard_from(term, now);
+            follower.note_leader(term);
             leader_contact.note_commit(term, request.leader_commit, now);
             hold.note_commit(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = follower.state.to_apply(request.leader_commit);
