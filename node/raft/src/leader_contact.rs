@@ -96,9 +96,13 @@ impl LeaderContact {
     }
 
     /// Whether a leader whose lease was waived has been heard again within one lease. openraft never restores that lease, but
-    /// the leader relies on it, so the replica must neither grant nor count a vote.
+    /// the leader relies on it, so the replica must neither grant nor count a vote. An abandoned leader relies on no lease.
     pub(super) fn lease_resumed(&self, now: Instant) -> bool {
-        let heard = self.0.lock().waived.and_then(|(_, heard)| heard);
+        let known = self.0.lock();
+        let serving = known
+            .waived
+            .filter(|(term, _)| known.abandoned != Some(*term));
+        let heard = serving.and_then(|(_, heard)| heard);
         heard.is_some_and(|at| now.since(at) < RAFT_ELECTION_MIN)
     }
 
@@ -226,6 +230,10 @@ mod tests {
         assert!(!leader_contact.waive_lease(6, at(4) + SECOND / 2));
         assert!(leader_contact.lease_resumed(at(4) + SECOND / 2));
         assert!(!leader_contact.lease_resumed(at(5)));
+        for (abandoned, is_resumed) in [(6, true), (7, false)] {
+            leader_contact.abandon(abandoned);
+            assert_eq!(leader_contact.lease_resumed(at(4)), is_resumed);
+        }
     }
 
     #[test]
