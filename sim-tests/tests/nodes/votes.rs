@@ -9,7 +9,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Oneshot};
 use polyfs_net::replica::{Vote, log_id};
-use polyfs_net::wire::{RaftCall, RaftReply, Reply, VoteAsk};
+use polyfs_net::wire::{AppendHead, RaftCall, RaftReply, Reply, VoteAsk};
 use polyfs_raft::log::GroupLog;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::types::{Entry, GroupCommand};
@@ -91,6 +91,36 @@ fn an_overdue_transfer_becomes_an_election_without_a_timeout() {
         let mut others = (1..=NODES).filter(|it| *it != leader);
         assert!(others.any(|it| replica(it).is_leader()), "seed {seed}");
         assert_eq!(cluster.get(1).await, Some(1), "seed {seed}");
+    });
+}
+
+/// The candidate's term deposes the leader, whose queued heartbeats keep reaching it.
+#[test]
+fn a_refused_candidate_does_not_leave_the_group_without_a_leader_for_a_timeout() {
+    each(sample(0..8, 2), async |seed| {
+        let mut cluster = Cluster::masterless(seed).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.converge().await;
+        let leader = cluster.leader(GROUP).expect("it has answered");
+        cluster.fabric.freeze(&name(leader));
+        let _frozen = cluster.nodes.remove(&leader);
+        let candidate = cluster.nodes[&(1 + (leader + seed % 2) % NODES)].replica(GROUP);
+        let candidate = candidate.expect("it runs");
+        let vote = candidate.metrics().borrow_watched().vote;
+        let campaign = candidate.raft().trigger().elect(false).await;
+        campaign.expect("it runs");
+        for _ in 0..7 {
+            time::sleep(RAFT_ELECTION_MIN / 8).await;
+            let heartbeat = RaftCall::Append(AppendHead {
+                vote,
+                prev: None,
+                commit: None,
+                acknowledged: None,
+                entries: Vec::new(),
+            });
+            candidate.answer(heartbeat, Bytes::new()).await;
+        }
+        assert!(cluster.leader(GROUP).is_some(), "seed {seed}");
     });
 }
 
