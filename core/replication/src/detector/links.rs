@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
-use polyfs_schema::condition::PeerReport;
+use polyfs_schema::condition::{Fitness, PeerReport};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_schema::time::Instant;
@@ -169,7 +169,14 @@ impl PeerLinks {
 
     /// The longest recent delay of the link that completes a quorum. A sole link does not show which end is at fault.
     pub(super) fn quorum_delay(&self, now: Instant) -> Duration {
-        let mut delays = Vec::from_iter(self.measured(now).map(|(_, it)| it.delays.longest(now)));
+        self.quorum_delay_among(now, |_| true)
+    }
+
+    fn quorum_delay_among(&self, now: Instant, counts: fn(&PeerReport) -> bool) -> Duration {
+        let peers = self
+            .measured(now)
+            .filter(|(_, it)| it.report(now).is_some_and(counts));
+        let mut delays = Vec::from_iter(peers.map(|(_, it)| it.delays.longest(now)));
         delays.compact_sort();
         match delays.len() {
             0 | 1 => Duration::ZERO,
@@ -178,8 +185,11 @@ impl PeerLinks {
     }
 
     /// The ongoing delay of a node that has no quorum of good links. They then have one cause, and count together.
+    /// The link to an outlier that responds late is already explained.
     pub(super) fn ongoing(&self, now: Instant) -> Option<Duration> {
-        let quorum = Some(self.quorum_delay(now)).filter(|it| *it >= RETRANSMISSION)?;
+        let counts = |it: &PeerReport| it.fitness < Fitness::Slow || it.response < RETRANSMISSION;
+        let quorum = self.quorum_delay_among(now, counts);
+        let quorum = Some(quorum).filter(|it| *it >= RETRANSMISSION)?;
         Some(self.merged(now).ongoing(now, RETRANSMISSION)?.min(quorum))
     }
 

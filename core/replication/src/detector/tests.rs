@@ -187,6 +187,21 @@ fn a_peer_is_unresponsive_after_two_late_probes_or_a_very_late_one_unless_all_ar
 }
 
 #[test]
+fn an_outlier_and_one_more_late_link_make_no_second_outlier() {
+    let mut world = World::warm(0, DiskWork::Log);
+    world.timer_lateness[1] = millis(400);
+    assert_eq!(world.run(millis(3000)), [Healthy, Slow, Healthy]);
+    // Node 0 fills its uplink, so only node 2 counts the waits between them.
+    world.nodes[0].note_uplink(true);
+    for _ in 0..4 {
+        let wait = world.now - millis(900)..world.now;
+        world.nodes[2].note_retransmission(world.now, NodeId(0), wait);
+        world.run(millis(1000));
+    }
+    assert_eq!(world.worst, [Healthy, Slow, Healthy]);
+}
+
+#[test]
 fn a_follower_finds_its_leader_unresponsive_among_any_number_of_peers() {
     let peers = Vec::from_iter((1..20).map(|it| (NodeId(it), Duration::MAX)));
     let (leader, mut now) = (NodeId(12), Instant(0));
