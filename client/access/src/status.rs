@@ -15,6 +15,7 @@ use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{HealthReason, List};
+use polyfs_schema::mount_health::FIRST_REPORT_WITHIN;
 use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::Access;
@@ -131,6 +132,17 @@ pub async fn running_nodes<R: Runtime>(
     found.into_iter().flatten().compact_collect()
 }
 
+/// How long to keep asking a master that may report this only because it is new.
+fn settling_time(report: &TypedStatus) -> Duration {
+    if report.status.health == Verdict::Unavailable {
+        HEARTBEAT_WAIT
+    } else if report.reasons.contains(&HealthReason::MasterNew) {
+        FIRST_REPORT_WITHIN + PAUSE
+    } else {
+        Duration::ZERO
+    }
+}
+
 /// Requests the cluster's status.
 pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
     look_with_reasons(access).await.0
@@ -153,11 +165,11 @@ pub async fn look_with_reasons<R: Runtime>(access: &Access<R>) -> (ClusterView, 
             continue;
         };
         let since = latest.as_ref().map_or_else(now, |(since, _)| *since);
-        let settled = now() >= since + HEARTBEAT_WAIT;
-        if settled || report.status.health != Verdict::Unavailable {
+        let settled = since + settling_time(&report);
+        if now() >= settled {
             return (ClusterView::Cluster(report.status), report.reasons);
         }
-        give_up = give_up.max(since + 2 * HEARTBEAT_WAIT);
+        give_up = give_up.max(settled + HEARTBEAT_WAIT);
         latest = Some((since, report));
         access.runtime().sleep(PAUSE).await;
     }

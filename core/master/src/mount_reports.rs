@@ -5,7 +5,9 @@ use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::mount_health::{HealthReport, MountName, REPORT_LIFE, Trouble};
+use polyfs_schema::mount_health::{
+    FIRST_REPORT_WITHIN, HealthReport, MountName, REPORT_LIFE, Trouble,
+};
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::time::Instant;
 
@@ -35,11 +37,23 @@ pub struct MountReports {
     /// When the last entry for each volume's losses was proposed.
     losses: SortedMap<VolumeId, Instant>,
     swept: Instant,
+    /// Until then, the lack of a report says nothing about a mount.
+    pub(crate) complete_at: Instant,
     /// The sessions of the mounts that may be unable to report.
     pub(crate) silent: SortedSet<SessionId>,
 }
 
 impl MountReports {
+    /// The empty table of a master that starts now. The mounts in `state` may have reported to an earlier one.
+    #[must_use]
+    pub fn new(now: Instant, state: &MasterState) -> Self {
+        let has_mounts = state.sessions.values().any(|it| !it.ended);
+        Self {
+            complete_at: now + FIRST_REPORT_WITHIN * u32::from(has_mounts),
+            ..Self::default()
+        }
+    }
+
     /// Stores a report if there is room, and returns its volume. `None` if the report is invalid, or `token` is not a
     /// valid one for that volume and report.
     pub fn record(

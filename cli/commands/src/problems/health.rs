@@ -231,6 +231,7 @@ fn redundancy(facts: &Facts, reason: &HealthReason) -> Option<Explanation> {
         ReplicasSetAside { node, count } => (format!("node {} has set aside {}, which may hold writes that a rollback has lost; `polyfs node release {node}` deletes them", name(node), counted(*count, "diverged replica", "diverged replicas")), Remedy::SalvageSetAside),
         DataUnreadable { volumes, .. } => (format!("calls on {volumes} have failed because data is missing"), fixed("Find the affected files, and restore or delete them.", "polyfs fsck")),
         ElectionsPending { count } => (format!("{} still electing a leader", counted(*count, "idle region is", "idle regions are")), watch("Wait for the elections.")),
+        MasterNew => (reason.to_string(), watch("If this lasts, the master keeps changing or pausing: check the load and the links of the nodes.")),
         NodeLagging { node, mebibytes, seconds, .. } => (format!("node {} is catching up, with up to {} and about {seconds} s left", name(node), bytes(mebibytes.saturating_mul(1 << 20))), watch("Stop no other node until then. If it makes no progress, check its link and its disk.")),
         NodeReplaced { successor, node } => (format!("node {} started with an empty data directory at the address of {node}, and replaces it", name(successor)), fixed("If the old disk is gone, remove the old node.", &format!("polyfs node remove {node}"))),
         VolumesUnderReplicated { .. } | WrongDisks { .. } => (reason.to_string(), wait),

@@ -110,6 +110,9 @@ impl Controller {
         for (culprit, problems) in by_culprit.iter().take(NAMED_MAX) {
             status.add_reason(problems[0].verdict, reason(*culprit, problems));
         }
+        if status.status.health == Verdict::Ok && now < reports.complete_at {
+            status.add_reason(Verdict::Degraded, HealthReason::MasterNew);
+        }
     }
 }
 

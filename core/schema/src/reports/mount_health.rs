@@ -15,6 +15,8 @@ use crate::time::Timestamp;
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// A mount with troubles reports this often.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A new master has every mount's report within this time: a mount may spend one interval on the previous master.
+pub const FIRST_REPORT_WITHIN: Duration = Duration::from_millis(2500);
 /// The master forgets a report that is not repeated for this long.
 pub const REPORT_LIFE: Duration = Duration::from_secs(5);
 /// The most troubles in a report.

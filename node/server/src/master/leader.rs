@@ -297,14 +297,15 @@ impl<R: Runtime> MasterLeader<R> {
                 seen: now,
                 sessions,
                 next_token: 0,
-                term_state: TermState::new(now),
+                term_state: TermState::new(now, &state),
             });
         }
         let term = held.as_mut()?;
         if now.mono.since(term.seen.mono) >= PAUSE_THRESHOLD {
+            let state = self.state()?;
             term.sessions.handle_input(now, Input::WasAway);
             // The nodes' timers restart too, or all nodes would count as dead until their next heartbeat.
-            term.term_state = TermState::new(now);
+            term.term_state = TermState::new(now, &state);
         }
         term.seen = now;
         Some(use_it(term, now))

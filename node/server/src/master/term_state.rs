@@ -37,7 +37,7 @@ pub(crate) struct TermState {
 }
 
 impl TermState {
-    pub(crate) fn new(now: Now) -> Self {
+    pub(crate) fn new(now: Now, state: &MasterState) -> Self {
         Self {
             mirrors: MirrorLocks::new(now),
             controller: Controller::new(now).with_detached_passes(),
@@ -46,7 +46,7 @@ impl TermState {
             cuts: Cuts::default(),
             ends: EndTracker::default(),
             peers: PeerIndex::default(),
-            mounts: MountReports::default(),
+            mounts: MountReports::new(now.mono, state),
             space_check: None,
         }
     }

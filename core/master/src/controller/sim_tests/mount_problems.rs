@@ -109,6 +109,24 @@ fn stuck_reads_are_an_outage_until_their_report_is_replaced_or_expires() {
 }
 
 #[test]
+fn a_new_master_is_not_ok_until_its_mounts_could_report() {
+    let mut it = Fixture::new();
+    let (leader, now) = (it.leader(), it.world.now().mono);
+    let judge = |world: &World, started: Instant| {
+        let (controller, state) = (&world.controller, &world.state);
+        let mut status = controller.typed_status(leader, state, true, now);
+        controller.add_mount_problems(now, state, &MountReports::new(started, state), &mut status);
+        (status.status.health, status.reasons)
+    };
+    let new = (Degraded, Vec::from([HealthReason::MasterNew]));
+    assert_eq!(judge(&it.world, now), new);
+    let ok = (Verdict::Ok, Vec::new());
+    assert_eq!(judge(&it.world, Instant::default()), ok);
+    it.world.state.sessions.clear();
+    assert_eq!(judge(&it.world, now), ok, "no mount has to report");
+}
+
+#[test]
 fn a_broken_link_is_an_outage_only_if_every_mount_has_it() {
     let mut it = Fixture::new();
     let leader = it.leader();

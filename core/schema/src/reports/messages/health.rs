@@ -143,5 +143,6 @@ messages! {
         SmallDisk { node: NodeId, address: String, mebibytes: u64, others: u64 } = "small_disk",
             "the other disks could hold {others} MiB, but the space of the cluster is limited to the {mebibytes} MiB of node {node} at {address}: give it a larger disk, or if two other machines store data, restart it with --witness";
         NoElection = "no_election", "all nodes respond, but they have elected no master: check their disks, load and links, and read their logs";
+        MasterNew = "master_new", "the master has just been elected or resumed, and does not know yet whether the calls of mounts are stuck";
     }
 }
