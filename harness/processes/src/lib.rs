@@ -113,6 +113,13 @@ pub fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
         command.args(["--pdeathsig", "TERM", "--"]).arg(program);
     }
     command.envs(WITHOUT_DEFAULT_PLACES);
+    // `cargo run` sets these, and the build script of ring depends on them: a nested cargo would rebuild most crates.
+    for (name, _) in std::env::vars_os() {
+        let bytes = name.as_encoded_bytes();
+        if bytes.starts_with(b"CARGO_PKG_") || bytes.starts_with(b"CARGO_MANIFEST_") {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
