@@ -12,9 +12,27 @@ pub(crate) enum HostTool {
 }
 
 const MONITORS: [&str; 3] = ["df", "findmnt", "mountpoint"];
-const MANAGERS: [&str; 5] = ["crio", "dockerd", "kubelet", "systemd", "umount"];
-/// These also run under longer names, such as `containerd-shim`.
-const MANAGER_PREFIXES: [&str; 5] = ["containerd", "fusermount", "k3s", "polyfs", "runc"];
+/// Whole names, which the kernel cuts to 15 bytes. A prefix would also match applications.
+const MANAGERS: [&str; 18] = [
+    "containerd",
+    "containerd-shim",
+    "crio",
+    "dockerd",
+    "fusermount",
+    "fusermount3",
+    "k3s",
+    "k3s-agent",
+    "k3s-server",
+    "kubelet",
+    "polyfs",
+    "polyfs-worker",
+    "runc",
+    "runc:[0:PARENT]",
+    "runc:[1:CHILD]",
+    "runc:[2:INIT]",
+    "systemd",
+    "umount",
+];
 
 impl HostTool {
     /// The tool that a thread belongs to. This mount's own threads belong to none.
@@ -27,8 +45,7 @@ impl HostTool {
         if MONITORS.contains(&name) {
             return Some(Self::Monitor);
         }
-        let has_prefix = MANAGER_PREFIXES.iter().any(|it| name.starts_with(it));
-        (has_prefix || MANAGERS.contains(&name)).then_some(Self::Manager)
+        MANAGERS.contains(&name).then_some(Self::Manager)
     }
 }
 
@@ -42,7 +59,10 @@ mod tests {
             ("df", Some(HostTool::Monitor)),
             ("dockerd", Some(HostTool::Manager)),
             ("runc:[2:INIT]", Some(HostTool::Manager)),
+            ("containerd-shim", Some(HostTool::Manager)),
             ("dfu-util", None),
+            ("runcron", None),
+            ("polyfs-dump.sh", None),
             ("systemd-journal", None),
             ("postgres", None),
         ] {
