@@ -16,7 +16,6 @@ import struct
 import subprocess
 import threading
 import time
-from collections import Counter
 from pathlib import Path
 from sys import argv
 from typing import Any
@@ -144,16 +143,16 @@ class Homes:
         busiest = max(self.hosts[0].status()["nodes"], key=lambda it: it["leaders"])
         return next(host for host in self.hosts if host.name == busiest["zone"])
 
-    def votes(self) -> Counter[str]:
-        """The requests for a vote, by group."""
+    def terms(self) -> set[tuple[str, str]]:
+        """Each group and term in which a vote was requested."""
         logs = "".join(host.log() for host in self.hosts)
-        return Counter(re.findall(r"requesting a vote group=(\w+)", logs))
+        return set(re.findall(r"requesting a vote group=(\w+) term=(\d+)", logs))
 
-    def transfers(self) -> Counter[str]:
-        """By group. After five minutes, leaders leave a slow uplink for an unmeasured one."""
+    def transfers(self) -> int:
+        """After five minutes, leaders leave a slow uplink for an unmeasured one."""
         events = json.loads(self.hosts[0].run("polyfs events --json"))
         planned = (it for it in events if it["why_code"] == "leader_slow_uplink")
-        return Counter(it["what"].split()[0] for it in planned)
+        return sum(1 + it["more"] for it in planned)
 
     def copy(self, name: str, writer: Host, kill: bool = False) -> Host:
         """Writes a file. Returns the follower that forwarded most at first."""
@@ -164,7 +163,7 @@ class Homes:
         def sent(host: Host) -> float:
             return (host.sent - before[host]) / FILE_BYTES
 
-        transfers, votes, began = self.transfers(), self.votes(), time.monotonic()
+        transfers, terms, began = self.transfers(), self.terms(), time.monotonic()
         copy = writer.start(f"dd if=source of=/mnt/shared/{name} bs=1M conv=fsync")
         until("a follower forwards", lambda: max(map(sent, followers)) > 0.15)
         forwarder = max(followers, key=sent)
@@ -179,8 +178,8 @@ class Homes:
         text = f"{name}: {sent(writer):.2f} at {percent:.0f}% of the link"
         print(text, [round(sent(host), 2) for host in self.hosts], flush=True)
         assert 1 <= sent(writer) <= SENT_MAX, text
-        elections = set(self.votes() - votes) - set(self.transfers() - transfers)
-        assert not elections, f"there was an election in {elections}"
+        terms, planned = self.terms() - terms, self.transfers() - transfers
+        assert len(terms) <= planned, f"{planned} transfers do not explain {terms}"
         self.results.append((sent(writer), text))
         return forwarder
 
