@@ -698,7 +698,8 @@ impl<R: Runtime> Replica<R> {
     /// itself would take the long silence for an expired lease, and grant any pre-vote.
     pub(super) fn honours_lease(&self, now: Instant) -> bool {
         if !self.is_quiet() {
-            return false;
+            // A leader that has just woken has no acknowledgement of a quorum yet.
+            return self.is_leader() && now.since(*self.quiet.since.lock()) < RAFT_ELECTION_MIN;
         }
         if self.is_leader() && self.quiet.groups.is_saturated() {
             self.wake_paced(WakeReason::CatchUp);

@@ -10,7 +10,7 @@ use polyfs_master::entry::Entry;
 use polyfs_master::settings;
 use polyfs_net::replica::Vote;
 use polyfs_net::runtime::Lane;
-use polyfs_net::wire::{RaftCall, RaftReply, Reply, VoteAsk};
+use polyfs_net::wire::{RaftCall, RaftReply, Refused, Reply, VoteAsk};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_server::group::Group;
@@ -138,6 +138,28 @@ fn a_hibernated_follower_that_has_lost_its_leader_grants_a_pre_vote_at_once() {
         let reply = follower.answer(RaftCall::PreVote(ask), Bytes::new()).await;
         let is_granted = matches!(reply, Reply::Raft(RaftReply::Vote { granted: true, .. }));
         assert!(is_granted, "{reply:?}");
+    });
+}
+
+/// TCP delivers a lossy follower's requests in a burst. The first wakes the leader.
+#[test]
+fn a_quiescent_leader_refuses_a_repeated_pre_vote() {
+    once(async || {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let groups = Vec::from_iter(cluster.nodes.values().flat_map(|it| it.groups()));
+        let mut replicas = groups.iter().map(Group::replica);
+        let leader = replicas.find(|it| it.is_quiet() && it.is_leader());
+        let leader = leader.expect("one is quiescent");
+        let metrics = leader.metrics().borrow_watched().clone();
+        let ask = VoteAsk {
+            vote: Vote::new(metrics.current_term + 1, metrics.vote.leader_id.voted_for),
+            last: metrics.last_applied,
+            transfer: false,
+        };
+        for _ in 0..2 {
+            let reply = leader.answer(RaftCall::PreVote(ask), Bytes::new()).await;
+            assert!(matches!(reply, Reply::Refused(Refused::Led)), "{reply:?}");
+        }
     });
 }
 
