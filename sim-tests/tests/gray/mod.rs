@@ -60,10 +60,19 @@ where
     });
 }
 
-fn expect_short_pauses(scenario: &Scenario, kinds: &[Kind]) {
+/// The documented bound. If all links of a host lose packets in both directions, the verdict and then the transfers wait
+/// for TCP's retransmissions.
+fn pause_max(target: Target, fault: GrayFault) -> Duration {
+    match (target, fault) {
+        (Target::Host, GrayFault::Lossy(Direction::Both)) => PAUSE_MAX + SECOND,
+        _ => PAUSE_MAX,
+    }
+}
+
+fn expect_short_pauses(scenario: &Scenario, kinds: &[Kind], limit: Duration) {
     let (pause, worker) = scenario.record.longest_pause(kinds, scenario.began);
     println!("  longest pause: {pause:.2?}, of {worker:?}");
-    if pause > PAUSE_MAX {
+    if pause > limit {
         scenario.violation(format!("{worker:?} paused for {pause:.1?}"));
     }
 }
@@ -119,7 +128,7 @@ fn is_masked(target: Target, fault: GrayFault) {
         }
         expect_steady_leaders(scenario);
         scenario.recover().await;
-        expect_short_pauses(scenario, &Kind::ALL);
+        expect_short_pauses(scenario, &Kind::ALL, pause_max(target, fault));
         scenario.expect_no_failures(&Kind::ALL);
     });
 }
@@ -134,7 +143,7 @@ fn causes_no_flapping(target: Target, fault: GrayFault) {
             scenario.wait(5 * SECOND).await;
         }
         expect_steady_leaders(scenario);
-        expect_short_pauses(scenario, &Kind::ALL);
+        expect_short_pauses(scenario, &Kind::ALL, pause_max(target, fault));
         scenario.expect_no_failures(&Kind::ALL);
     });
 }
@@ -416,7 +425,7 @@ fn one_node_is_full_and_another_dies() {
         scenario.wait(5 * SECOND).await;
         scenario.add_reader().await;
         scenario.wait(15 * SECOND).await;
-        expect_short_pauses(scenario, &[Kind::Read]);
+        expect_short_pauses(scenario, &[Kind::Read], PAUSE_MAX);
         scenario.expect_no_failures(&[Kind::Read]);
     });
 }
